@@ -115,6 +115,8 @@ pub struct KeyringConfig {
     pub authority_file: Option<PathBuf>,
     /// How long a certificate is valid (`matriarch.tls.lifetime`).
     pub lifetime: Duration,
+    /// False if the file of the keyring is missing or damaged.
+    pub is_saved: bool,
     /// More host names and addresses for the certificate (`matriarch.tls.names`).
     pub names: Vec<String>,
     /// The passwords of this node that a change replaces, by their section.
@@ -126,26 +128,42 @@ impl KeyringConfig {
     pub(crate) fn from_tree(tree: &YamlNode, data_dir: &Path, problems: &mut Vec<Problem>) -> Self {
         let (file, key) = (beside(data_dir, ".keyring"), "matriarch.tls.authority_file");
         let authority_file = read::path(tree, key);
-        let saved = if file.exists() {
-            let text = std::fs::read(&file).map_err(|error| error.to_string());
-            let saved =
-                text.and_then(|text| serde_json::from_slice(&text).map_err(|_| "it is damaged".to_owned()));
-            saved.map_err(|why| {
-                let key = "postgresql.data_dir";
-                let found = format!("has the keyring {} beside it, which cannot be read: {why}", file.display());
+        let data_key = "postgresql.data_dir";
+        let about = |flaw: String| format!("has the keyring {} beside it, which {flaw}", file.display());
+        let stored = match file
+            .exists()
+            .then(|| std::fs::read(&file).map(|text| serde_json::from_slice(&text)))
+        {
+            None => None,
+            Some(Ok(Ok(keyring))) => Some(Ok(keyring)),
+            Some(Ok(Err(_))) => {
+                let advice = "check this disk; another member sends the keyring again";
+                problems.push(Problem::warning(
+                    &tree.place_of(data_key),
+                    data_key,
+                    about("is damaged".into()),
+                    advice,
+                ));
+                None
+            }
+            Some(Err(error)) => {
                 let advice = "run this as the user of Postgres, or remove the file: another member then sends it again";
-                Problem::error(&tree.place_of(key), key, found, advice)
-            })
-        } else {
+                let found = about(format!("cannot be read: {error}"));
+                Some(Err(Problem::error(&tree.place_of(data_key), data_key, found, advice)))
+            }
+        };
+        let is_saved = stored.is_some();
+        let saved = stored.unwrap_or_else(|| {
             let unreadable =
                 authority_file.as_ref().and_then(|file| Some((file, std::fs::File::open(file).err()?)));
             unreadable.map_or(Ok(Keyring::default()), |(file, error)| {
                 let found = format!("names {}, which cannot be read: {error}", file.display());
                 Err(Problem::error(&tree.place_of(key), key, found, "copy this file from another member"))
             })
-        };
+        });
         Self {
             saved: saved.map_err(|problem| problems.push(problem)).unwrap_or_default(),
+            is_saved,
             file,
             tls_dir: beside(data_dir, ".tls"),
             authority_file,

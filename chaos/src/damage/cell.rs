@@ -73,6 +73,7 @@ pub async fn play(cluster: &Cluster, cell: Cell, seed: u64) -> anyhow::Result<St
     victim.start()?;
     let played = tokio::select! {
         wrong = try_join_all(cluster.nodes.iter().map(|node| keep_reading(node, &expected))) => wrong.map(drop),
+        failed = restart_daemon(victim) => failed,
         done = use_each_member(cluster, victim, &expected) => done,
     };
     played.context(format!("{name} of {}", victim.name)).map(|()| name)
@@ -92,6 +93,16 @@ async fn run_and_flush(cluster: &Cluster, leader: &ClusterNode, statements: &[&s
         session.rows("checkpoint", TIMEOUT).await?;
     }
     Ok(())
+}
+
+/// Starts a daemon again that has ended, as systemd does. Returns only after an error.
+async fn restart_daemon(node: &ClusterNode) -> anyhow::Result<()> {
+    loop {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if node.pid().is_none() {
+            node.start()?;
+        }
+    }
 }
 
 /// Returns only after a wrong answer. An error is none.

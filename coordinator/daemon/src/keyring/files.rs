@@ -19,7 +19,7 @@ const LIFETIME_LINE: &str = "matriarch.tls.lifetime in seconds: ";
 /// Prepares the files at the daemon's start. The first one makes the keyring from `matriarch.tls.authority_file`.
 pub fn prepare(node: &NodeConfig) -> anyhow::Result<()> {
     let config = &node.keyring;
-    let Some(file) = config.authority_file.as_ref().filter(|_| !config.file.exists()) else {
+    let Some(file) = config.authority_file.as_ref().filter(|_| !config.is_saved) else {
         // With a full disk, the old certificate may still be good. The daemon tries again and reports it.
         return renew(node, &config.saved)
             .map(drop)

@@ -26,7 +26,7 @@ const OPERATOR_FAULTS: [&str; 10] = [
     "terminated by signal 9",
     "from archive: ",
     "Create this directory",
-    "recovery target",
+    "recovery_target",
 ];
 
 /// What is known about the progress of the local standby.

@@ -89,7 +89,7 @@ impl EmbeddedMember {
     ///
     /// # Errors
     /// [`StoreError::Settings`] if an address, a certificate or the directory cannot be used, or if
-    /// the log is damaged. Also if other hosts could connect without a password and TLS.
+    /// the log is damaged and the others are no majority. Also if other hosts could connect without a password and TLS.
     pub fn start(config: &RaftConfig) -> Result<Self, StoreError> {
         Self::run(config, None)
     }
@@ -118,7 +118,11 @@ impl EmbeddedMember {
         }
         let new_id =
             super::random().ok_or_else(|| settings("the system provides no random numbers".to_owned()))?;
-        let log = RaftLog::open(&config.data_dir, new_id).map_err(|error| settings(error.to_string()))?;
+        let log = match config.partner_addrs.iter().filter(|other| *other != address).count() {
+            0 | 1 => RaftLog::open(&config.data_dir, new_id),
+            _ => RaftLog::open_or_replace(&config.data_dir, new_id),
+        };
+        let log = log.map_err(|error| settings(error.to_string()))?;
         let others: Vec<String> = config.partner_addrs.iter().map(ToString::to_string).collect();
         let list: BTreeSet<String> = others.iter().cloned().chain([address.to_string()]).collect();
         let introduction = Introduction {

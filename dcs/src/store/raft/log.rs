@@ -33,8 +33,8 @@ pub(crate) enum LogError {
     Busy(PathBuf),
     #[error(
         "the log of this member in {} is damaged ({why}). It is not used, because it may have lost what the member \
-         promised to the others. If they are running, stop this member, move the directory away and start it \
-         again: it joins them under a new identity and copies everything from them", .dir.display()
+         promised to the others. With two others in raft.partner_addrs, its next start replaces it. Otherwise move \
+         the directory away: the member then gets a new identity, and copies everything from those that run", .dir.display()
     )]
     Damaged { dir: PathBuf, why: String },
     #[error("the log of this member in {} cannot be written: {why}; check the disk, then start it again", .dir.display())]
@@ -105,6 +105,32 @@ impl RaftLog {
         reading.unwrap_or_else(|_| Err(LogError::Damaged { dir: dir.to_owned(), why }))
     }
 
+    /// Like [`Self::open`], for a member whose partners are a majority without it. A damaged log is moved into the
+    /// folder `damaged`, and the member joins them under the new identity.
+    pub fn open_or_replace(dir: &Path, new_id: u64) -> Result<Self, LogError> {
+        let why = match Self::open(dir, new_id) {
+            Err(LogError::Damaged { why, .. }) => why,
+            opened => return opened,
+        };
+        let aside = dir.join("damaged");
+        #[allow(clippy::disallowed_methods, reason = "two files, which this module owns")]
+        let moved = private(&aside).and_then(|()| {
+            [FILE, COUNT].iter().try_for_each(|name| {
+                match std::fs::rename(dir.join(name), aside.join(name)) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    renamed => renamed,
+                }
+            })
+        });
+        moved.map_err(|error| LogError::Directory { dir: dir.to_owned(), error })?;
+        tracing::error!(
+            "the log of this member of the embedded store is damaged ({why}): it is kept in {}, and the member copies \
+             everything from the others; check this disk",
+            aside.display()
+        );
+        Self::open(dir, new_id)
+    }
+
     fn read(dir: &Path, file: &Path, lock: LogDirLock) -> Result<Self, LogError> {
         let damaged = |why: String| LogError::Damaged { dir: dir.to_owned(), why };
         // Opening and checking also write to the file. An error of a full disk is no damage, and the
@@ -115,6 +141,11 @@ impl RaftLog {
                 if matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
             {
                 LogError::Write { dir: dir.to_owned(), why: cause.to_string() }
+            }
+            redb::DatabaseError::Storage(redb::StorageError::Io(cause))
+                if cause.raw_os_error().is_some_and(|code| code != rustix::io::Errno::IO.raw_os_error()) =>
+            {
+                LogError::Directory { dir: dir.to_owned(), error: io::Error::other(cause.to_string()) }
             }
             _ => damaged(error.to_string()),
         };
