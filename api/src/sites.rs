@@ -78,9 +78,7 @@ impl SiteLayout {
             site: member.site.clone(),
             is_up: member.is_running(),
             may_lead: member.tags.may_lead()
-                && view
-                    .handicap(member.unfit.as_ref())
-                    .is_none_or(|it| it.defect != matriarch_dcs::Defect::Collation),
+                && view.handicap(member.unfit.as_ref()).is_none_or(|it| !it.defect.needs_operator()),
             may_confirm: member.tags.may_confirm(),
         };
         let voter = |voter: &StoreMember| SiteHost {

@@ -497,12 +497,11 @@ impl SimNode {
                     hangs: self.knows_hung_disk(now),
                     wal: None,
                     has_damaged_files: self.faults.has_lost_data,
-                    has_repairable_pages: !self.faults.has_lost_data
-                        && self
-                            .config
-                            .unfit
-                            .as_ref()
-                            .is_some_and(|it| it.defect == matriarch_dcs::Defect::DamagedPage),
+                    has_repairable_pages: self
+                        .config
+                        .unfit
+                        .as_ref()
+                        .is_some_and(|it| it.defect == matriarch_dcs::Defect::DamagedPage),
                 },
                 timelines: Timelines {
                     leader: daemon.members.history.clone(),

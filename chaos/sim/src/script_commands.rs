@@ -105,7 +105,7 @@ impl World {
                 self.wake(name);
             }
             ("lose-data", []) => {
-                let (node, defect) = (self.node(name), matriarch_dcs::Defect::DamagedPage);
+                let (node, defect) = (self.node(name), matriarch_dcs::Defect::LostData);
                 node.faults.has_lost_data = true;
                 node.config.unfit = Some(matriarch_dcs::Unfit { defect, cause: "its files differ".into() });
                 self.wake(name);

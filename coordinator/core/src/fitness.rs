@@ -1,7 +1,7 @@
 //! Decides what an unfit member may do (docs/src/decisions/0166-fitness.md).
 //!
 //! Among members with the same WAL, a fit one leads. An unfit one with more WAL leads, and then hands over. With
-//! another collation it must not write, so it holds the lease as a standby until a fit member has its WAL.
+//! another collation or lost data it must not write, so it holds the lease as a standby until a fit member has its WAL.
 
 use core::time::Duration;
 
@@ -58,7 +58,7 @@ pub fn needs_operator<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a 
         || view.open_upgrade().is_some_and(|work| work.phase >= UpgradePhase::Start)
         || candidates::has_restored_data(seen, &view, &seen.me.name);
     let writes = seen.settings.standby_cluster.is_none();
-    (own.defect == Defect::Collation && writes && !is_accepted).then_some(own)
+    (own.defect.needs_operator() && writes && !is_accepted).then_some(own)
 }
 
 /// Returns the member that could lead in place of this standby if it had its WAL. `None` if one has it already.
@@ -66,7 +66,7 @@ pub fn member_to_catch_up(seen: &Observation, view: &ClusterView) -> Option<Node
     let (running, _) = seen.standby()?;
     let end = running.wal_end.at_least();
     let mut successors = candidates::successors(seen, view, running.timeline, end);
-    successors.retain(|(_, answer)| defect(answer) != Some(Defect::Collation));
+    successors.retain(|(_, answer)| !defect(answer).is_some_and(Defect::needs_operator));
     if successors.iter().any(|(_, answer)| answer.wal_at_least() >= end) {
         return None;
     }

@@ -216,6 +216,10 @@ impl fmt::Display for Obstacle {
                 f,
                 "it is unfit: {unfit}; its writes could damage indexes, so it leads only if you name it (matriarchctl reindex --candidate, or matriarchctl failover)"
             ),
+            Self::Unfit(unfit) if unfit.defect == Defect::LostData => write!(
+                f,
+                "it is unfit: {unfit}; its writes could destroy the good copies, so it leads only if you name it (matriarchctl failover)"
+            ),
             Self::Unfit(unfit) => write!(f, "it is unfit: {unfit}; it leads only if no fit member can"),
             Self::Replaying { bytes, seconds } => {
                 write!(f, "it must replay {bytes} bytes of WAL before it can take writes")?;

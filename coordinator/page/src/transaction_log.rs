@@ -9,6 +9,8 @@ const PAGES_PER_SEGMENT: usize = 32;
 pub const SEGMENT_SIZE: usize = PAGES_PER_SEGMENT * PAGE_SIZE;
 /// Four members share a group: a byte of flags for each, and then their transaction IDs.
 const GROUP_SIZE: usize = 20;
+/// More than the transactions that can be open at a checkpoint.
+const MAX_DISPUTES: usize = 20_000;
 const COMMITTED: u64 = 1;
 const ABORTED: u64 = 2;
 
@@ -33,6 +35,15 @@ pub struct Entries {
     pub oldest: u32,
     /// The one after the last.
     pub next: u32,
+}
+
+/// An entry on which two members differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Dispute {
+    /// Its place in the file.
+    pub index: usize,
+    /// Its number in the log, modulo 2^32.
+    pub number: u32,
 }
 
 impl Log {
@@ -87,21 +98,24 @@ impl Log {
         (value != 0).then_some(value)
     }
 
-    /// Returns the first entry for which the other version of the file with this name has another final value. A
+    /// Returns the first few entries for which the other version of the file with this name has another final value. A
     /// transaction that a crash has ended has no value, and counts as aborted.
     #[must_use]
-    pub fn first_dispute(self, name: &str, own: &[u8], other: &[u8], entries: Entries) -> Option<usize> {
+    pub fn disputes(self, name: &str, own: &[u8], other: &[u8], entries: Entries) -> Vec<Dispute> {
         let per_file = self.entries_per_page() * PAGES_PER_SEGMENT;
-        let first = u64::from_str_radix(name, 16).ok()?.wrapping_mul(per_file as u64) as u32;
+        let Ok(file) = u64::from_str_radix(name, 16) else { return Vec::new() };
+        let first = file.wrapping_mul(per_file as u64) as u32;
         let count = entries.next.wrapping_sub(entries.oldest);
-        (0..per_file).find(|index| {
-            first.wrapping_add(*index as u32).wrapping_sub(entries.oldest) < count
-                && match (self.value(own, *index), self.value(other, *index)) {
+        let is_disputed = |entry: &Dispute| {
+            entry.number.wrapping_sub(entries.oldest) < count
+                && match (self.value(own, entry.index), self.value(other, entry.index)) {
                     (_, None) => false,
                     (None, Some(ABORTED)) => self != Self::Commits,
                     (own, other) => own != other,
                 }
-        })
+        };
+        let all = (0..per_file).map(|index| Dispute { index, number: first.wrapping_add(index as u32) });
+        all.filter(is_disputed).take(MAX_DISPUTES).collect()
     }
 }
 
@@ -113,7 +127,10 @@ mod tests {
     fn only_a_final_value_in_the_range_is_disputed() {
         let file = |byte: u8| [vec![0, byte], vec![0; PAGE_SIZE - 2]].concat();
         let dispute = |own: &[u8], other, oldest, next| {
-            Log::Commits.first_dispute("0000", own, &file(other), Entries { oldest, next })
+            Log::Commits
+                .disputes("0000", own, &file(other), Entries { oldest, next })
+                .first()
+                .map(|it| it.index)
         };
         assert_eq!(dispute(&file(0), 0b0110, 3, 8), Some(5), "4 is aborted, and 5 is committed");
         assert_eq!(dispute(&[], 0b0110, u32::MAX - 9, 8), Some(5), "a missing file, after a wraparound");

@@ -9,6 +9,7 @@ use std::time::Duration;
 use matriarch_dcs::{Lsn, SystemId, Timeline};
 use matriarch_os::program::{CommandError, Program};
 
+use crate::waldump::waldump;
 use crate::{Paths, crc32c, run_blocking, wal_header};
 
 /// Time limit for `pg_controldata`.
@@ -128,7 +129,7 @@ impl ControlFile {
     }
 
     /// Returns a transaction before which all had ended at the latest checkpoint. `None` if that is not known: a
-    /// shutdown checkpoint does not name the prepared ones.
+    /// shutdown checkpoint does not name the prepared ones. It needs [`read_for_comparison`].
     pub fn ended_before(&self) -> Option<u32> {
         match self.oldest_active_xid {
             0 => (self.limits.get("max_prepared_transactions") == Some(&0)).then_some(self.next_xid as u32),
@@ -169,6 +170,20 @@ const LIMITS: [(&str, &str); 5] = [
 /// Reads the control file of the data directory with `pg_controldata`.
 pub async fn read(paths: &Paths) -> Result<ControlFile, ControlError> {
     read_from(paths, &paths.data_dir).await
+}
+
+/// Like [`read`], but `next_xid` is surely that of a shutdown checkpoint. A standby overwrites it with that of each
+/// checkpoint that it replays (`xlog_redo`). If the WAL does not show it, it is `oldest_xid`.
+pub async fn read_for_comparison(paths: &Paths) -> Result<ControlFile, ControlError> {
+    let mut control = read(paths).await?;
+    if control.oldest_active_xid == 0 && control.min_recovery > Lsn(0) {
+        let place = (control.checkpoint, None);
+        let record =
+            waldump(paths, "--limit=1", control.timeline, control.wal_segment_size, place).run(TIMEOUT).await;
+        let xid = record.ok().and_then(|it| full_xid(it.text().split_once("; xid ")?.1.split(';').next()?));
+        control.next_xid = xid.unwrap_or(control.oldest_xid.into());
+    }
+    Ok(control)
 }
 
 /// Reads the control file of another directory, such as an unfinished clone.

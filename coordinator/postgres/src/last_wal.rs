@@ -96,6 +96,18 @@ impl WalFiles {
         files::remove(&new).and(linked)
     }
 
+    /// Gives the segment with this position and the following ones their full size. Postgres cannot read the last page of
+    /// a short one, even after its WAL receiver has written there. The server must be stopped.
+    pub fn fill_short_segments(&self, from: Lsn) -> io::Result<()> {
+        for at in (from.0..).step_by(self.segment_size as usize) {
+            let Ok(found) = fs::metadata(self.segment(Lsn(at))) else { break };
+            if found.len() < self.segment_size {
+                OpenOptions::new().write(true).open(self.segment(Lsn(at)))?.set_len(self.segment_size)?;
+            }
+        }
+        Ok(())
+    }
+
     /// True if a record begins at this position, or later in its segment.
     pub async fn continues_at(&self, at: Lsn) -> Result<bool, WaldumpError> {
         if !self.segment(at).exists() {

@@ -37,7 +37,7 @@ pub async fn clear(stopped: Stopped, control: &ControlFile, fork: Lsn) -> io::Re
 }
 
 fn clear_all(stopped: &Stopped, control: &ControlFile, fork: Lsn) -> io::Result<u64> {
-    let ended = control.ended_before().filter(|_| control.checkpoint < fork);
+    let ended = Some(control.oldest_active_xid).filter(|xid| *xid != 0 && control.checkpoint < fork);
     let (data_dir, first) = (stopped.data_dir(), ended.unwrap_or(control.oldest_xid));
     let mut pages = 0;
     for directory in directories(data_dir)? {

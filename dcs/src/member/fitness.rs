@@ -10,17 +10,31 @@ use crate::{ClusterView, UpgradeAction, UpgradePhase, Writers};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Defect {
-    /// A page or a file is damaged, or a query has met a page with a wrong checksum.
+    /// A page is damaged, or a query has met one with a wrong checksum.
     DamagedPage,
     /// The library of an extension in use is missing.
     Library,
     /// New sessions fail for a cause in the host.
     Sessions,
+    /// Its files lack what another member has. Writes would destroy that there too.
+    LostData,
     /// A collation has another version than the one that built the indexes. Writes would damage them.
     Collation,
 }
 
 impl Defect {
+    /// True if the member is promoted only when an operator names it, because its writes would do harm.
+    #[must_use]
+    pub const fn needs_operator(self) -> bool {
+        matches!(self, Self::LostData | Self::Collation)
+    }
+
+    /// True if a copy of the member would be damaged.
+    #[must_use]
+    pub const fn is_damage(self) -> bool {
+        matches!(self, Self::DamagedPage | Self::LostData)
+    }
+
     /// What the operator can do.
     #[must_use]
     pub const fn way_out(self) -> &'static str {
@@ -28,6 +42,7 @@ impl Defect {
             Self::DamagedPage => {
                 "check its disk; with matriarch.catch_up, the pages are replaced automatically"
             }
+            Self::LostData => "check its disk; it is promoted only if a manual failover names it",
             Self::Library => "install the extension on this host",
             Self::Sessions => "correct the cause on this host, and restart Postgres",
             Self::Collation => {

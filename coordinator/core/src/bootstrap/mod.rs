@@ -7,7 +7,7 @@ pub(crate) mod takeover;
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{ClusterView, Defect, Initialize, Member};
+use matriarch_dcs::{ClusterView, Initialize, Member};
 
 use crate::decision::Decision;
 use crate::memory::{Memory, StopIntent};
@@ -270,10 +270,7 @@ fn preferred_source(seen: &Observation, memory: &Memory, view: &ClusterView, lea
         Some((Task::Clone { from, .. } | Task::Reclone { from, .. } | Task::CatchUp { from, .. }, again)) => {
             from == leader && seen.now >= again
         }
-        _ => view
-            .leader_member()
-            .and_then(|it| it.unfit.as_ref())
-            .is_some_and(|it| it.defect == Defect::DamagedPage),
+        _ => view.leader_member().and_then(|it| it.unfit.as_ref()).is_some_and(|it| it.defect.is_damage()),
     };
     let timeline = view.members.get(leader).and_then(|member| member.wal.timeline);
     let rank = |(name, member): (&NodeName, &Member)| {

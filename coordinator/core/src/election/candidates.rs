@@ -143,7 +143,7 @@ fn obstacle_in_answer(
         return Some(Obstacle::LowSettings);
     }
     if let Some(unfit) = view.handicap(answer.limits.unfit.as_ref())
-        && unfit.defect == Defect::Collation
+        && unfit.defect.needs_operator()
         && !candidate::loss_accepted(view, name.as_str())
     {
         return Some(Obstacle::Unfit(unfit.clone()));
@@ -256,7 +256,7 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         }
         let time = readiness(answer);
         // Such a member waits for an operator, so nothing speaks for it but its WAL.
-        if fitness::defect(answer) == Some(Defect::Collation)
+        if fitness::defect(answer).is_some_and(Defect::needs_operator)
             && answer.limits.unfit.as_ref() != seen.me.fitness.unfit()
         {
             continue;

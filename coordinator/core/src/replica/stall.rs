@@ -6,7 +6,7 @@
 use core::time::Duration;
 
 use matriarch_config::NodeName;
-use matriarch_dcs::{Defect, Moment};
+use matriarch_dcs::Moment;
 
 use crate::decision::Decision;
 use crate::memory::{Memory, StallMemory};
@@ -112,10 +112,7 @@ fn may_repair(seen: &Observation, memory: &Memory, leader: &NodeName) -> bool {
 }
 
 fn is_leader_damaged(seen: &Observation) -> bool {
-    seen.view()
-        .leader_member()
-        .and_then(|it| it.unfit.as_ref())
-        .is_some_and(|it| it.defect == Defect::DamagedPage)
+    seen.view().leader_member().and_then(|it| it.unfit.as_ref()).is_some_and(|it| it.defect.is_damage())
 }
 
 /// True if the server has WAL that it cannot replay, or no room for more. If a repair has not helped, the cause is not

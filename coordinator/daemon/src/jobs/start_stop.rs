@@ -9,6 +9,7 @@ use matriarch_core::{StopMode, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Timeline};
 use matriarch_os::operator_command;
 use matriarch_postgres::collation_libraries::CollationLibraries;
+use matriarch_postgres::last_wal::WalFiles;
 use matriarch_postgres::progress::{RecoveryProgress, ShutdownTimeout};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::start_stop::{RunError, ShutdownMode, StartRole};
@@ -64,7 +65,9 @@ pub(super) async fn start_standby_from(
     last_wal::erase_received(context, &control).await?;
     let stopped = save_own_wal(context, stopped, &control).await?;
     let ((own, reached), paths) = (local_wal_end(context, &control).await, settings.paths.clone());
+    let (wal, minimum) = (WalFiles::new(&paths, &control, own), control.minimum_replay_end().1);
     let foreign = run_blocking(move || {
+        wal.fill_short_segments(minimum)?;
         let foreign = promote::remove_foreign_histories(&paths, own, reached)?;
         complete_first_segments(&paths, own)?;
         Ok(foreign)

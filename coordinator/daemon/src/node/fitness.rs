@@ -99,7 +99,7 @@ struct Subject {
 pub struct FitnessReader {
     reading: JoinSet<Reading>,
     last: Reading,
-    /// The result of the verification of the pages. Any other defect is worse.
+    /// The result of the verification of the files.
     damaged: Option<Unfit>,
     /// True while the files wait for their first check.
     is_unchecked: bool,
@@ -130,7 +130,9 @@ impl FitnessReader {
     /// Returns the last result. A defect stays until a reading shows that it is gone.
     pub fn fitness(&self) -> Fitness {
         let is_first = self.subject.is_none() || self.first_until.is_some_and(|until| Moment::now() < until);
-        match self.last.worst().or(self.damaged.as_ref().filter(|_| !is_first || self.is_held)) {
+        let is_known = |unfit: &&Unfit| !is_first || self.is_held || unfit.defect == Defect::LostData;
+        let found = [self.last.worst(), self.damaged.as_ref().filter(is_known)];
+        match found.into_iter().flatten().max_by_key(|unfit| unfit.defect) {
             Some(unfit) => Fitness::Unfit(unfit.clone()),
             None if is_first || self.is_unchecked => Fitness::Measuring,
             None => Fitness::Fit,
@@ -152,7 +154,7 @@ impl Node {
             has_leader: view.is_some_and(|view| view.leader.is_some()),
             is_leader_damaged: view
                 .and_then(|view| view.leader_member()?.unfit.as_ref())
-                .is_some_and(|unfit| unfit.defect == Defect::DamagedPage),
+                .is_some_and(|unfit| unfit.defect.is_damage()),
         });
         let server = match postmaster {
             Some(_) => ServerState::Running,

@@ -2,6 +2,7 @@
 
 use matriarch_core::Observation;
 use matriarch_core::read_lease::{self, CommitQuorum};
+use matriarch_dcs::Defect;
 
 use crate::lease::reads::Terms;
 use crate::lease::reads::renew::QuorumContact;
@@ -31,10 +32,15 @@ impl Node {
                 tracing::error!("{text}");
             }
         }
-        let is_held = self.postgres.pages.holds_statements();
+        // A leader goes on after a moment, because it may have no successor.
+        let has_lost_data = !seen.holds_lease()
+            && !seen.is_primary()
+            && seen.me.fitness.unfit().is_some_and(|it| it.defect == Defect::LostData);
+        let is_held = has_lost_data || self.postgres.pages.holds_statements();
         reads.set_terms(Terms {
             is_needed,
             is_held,
+            has_lost_data,
             is_synchronous: read_lease::is_synchronous(seen),
             quorum,
         });

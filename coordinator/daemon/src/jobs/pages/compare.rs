@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use matriarch_dcs::Moment;
+use matriarch_postgres::data_files::FileFormat;
 use matriarch_postgres::page_scan::PageRun;
 use matriarch_postgres::run_blocking;
 
@@ -46,9 +47,11 @@ impl Comparison {
         let Self { own, peers, .. } = self;
         let Some(first) = peers.first_mut().filter(|first| first.format.is_known) else { return Ok(false) };
         first.settle(own, SETTLE_TIMEOUT).await;
-        let found = search::in_files(&context.settings.paths.data_dir, &own.control, &first.session).await?;
+        let found = search::in_files(&context.settings.paths.data_dir, own, &first.session).await?;
         let mut suspects = found.suspects;
-        if suspects.iter().any(Suspect::is_prepared_transaction) && first.format.redo > own.control.redo {
+        if suspects.iter().any(Suspect::is_prepared_transaction)
+            && FileFormat::read(&first.session).await?.redo > own.control.redo
+        {
             super::copies::settle(context).await?;
             own.refresh(context).await?;
         }

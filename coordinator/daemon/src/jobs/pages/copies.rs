@@ -147,7 +147,10 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<()> {
     let checkpoint: Lsn = checkpoint.into_iter().flatten().flatten().next().unwrap_or_default().parse()?;
     let has_replayed = format!("SELECT 1 WHERE pg_last_wal_replay_lsn() > '{checkpoint}'");
     let end = Moment::now() + REPLAY_TIMEOUT;
-    for (standby, member) in members(context).filter(|(other, _)| **other != name.name) {
+    // The record of this member may not say yet that it streams.
+    let standbys =
+        view.members.iter().filter(|(other, it)| **other != name.name && (*other == me || it.is_streaming()));
+    for (standby, member) in standbys {
         let Ok(session) = connect(context, standby, member).await else { continue };
         while Moment::now() < end && session.simple(&has_replayed).await.is_ok_and(|rows| rows.is_empty()) {
             tokio::time::sleep(REPLAY_POLL).await;

@@ -101,6 +101,8 @@ pub struct PageRecord {
     lost: Option<LostData>,
     /// Names the last of these files, even after their repair, until `matriarchctl verify` has said so.
     unreported: Option<String>,
+    /// Names files that no longer differ, until a scan has ended. Replay fills a short file with empty pages.
+    rechecked: Option<String>,
     /// When pages or files were replaced.
     repairs: Vec<u64>,
     #[serde(skip)]
@@ -160,6 +162,10 @@ impl PageRecord {
         if let (Some(lost), None) = (&lost, &self.lost) {
             self.unreported = Some(lost.sentence.clone());
             self.hold_statements();
+        }
+        if let (None, Some(before)) = (&lost, &self.lost) {
+            (self.rechecked, self.unreported) = (Some(before.sentence.clone()), None);
+            self.scan_from_start(ScanReason::ChecksumFailure);
         }
         std::mem::replace(&mut self.lost, lost) != self.lost
     }
@@ -380,9 +386,11 @@ impl PageVerifier {
     /// Returns the defect, if a file or a page is damaged, or a query has met one.
     pub fn unfit(&self) -> Option<Unfit> {
         let record = self.record.borrow();
-        let of_pages = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
-        let cause = record.lost.as_ref().map(|lost| &lost.sentence).or(of_pages.as_ref());
-        Some(Unfit { defect: Defect::DamagedPage, cause: cause?.clone() })
+        if let Some(cause) = record.lost.as_ref().map(|lost| &lost.sentence).or(record.rechecked.as_ref()) {
+            return Some(Unfit { defect: Defect::LostData, cause: cause.clone() });
+        }
+        let cause = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
+        Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone()? })
     }
 
     /// Returns true if a majority has outvoted its files, and a catch-up may replace them.

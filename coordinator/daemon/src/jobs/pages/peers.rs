@@ -35,14 +35,14 @@ pub(super) struct OwnServer {
 impl OwnServer {
     pub(super) async fn open(context: &JobContext) -> anyhow::Result<Self> {
         let session = copies::open(context.settings.local()).await.ok();
-        let control = controldata::read(&context.settings.paths).await?;
+        let control = controldata::read_for_comparison(&context.settings.paths).await?;
         let position = position(session.as_ref(), &control).await?;
         Ok(Self { session, control, position })
     }
 
     /// Reads the state again. A standby raises its minimum recovery point before it shortens or removes a file.
     pub(super) async fn refresh(&mut self, context: &JobContext) -> anyhow::Result<()> {
-        self.control = controldata::read(&context.settings.paths).await?;
+        self.control = controldata::read_for_comparison(&context.settings.paths).await?;
         self.position = position(self.session.as_ref(), &self.control).await?;
         Ok(())
     }

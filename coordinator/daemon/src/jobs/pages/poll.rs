@@ -56,17 +56,22 @@ pub(super) async fn judge(
     if first.is_empty() {
         return Ok(None);
     }
-    let suspects: Vec<Suspect> = first.into_iter().map(|outvoted| outvoted.suspect).collect();
+    let mut suspects: Vec<Suspect> = first.into_iter().map(|outvoted| outvoted.suspect).collect();
     // These entries may still have been in a buffer when the last checkpoint was written.
     let is_primary = own.control.min_recovery.0 == 0;
     let needs_checkpoint = suspects.iter().any(|it| match it.flaw {
-        Flaw::WrongEntry { .. } if it.file.starts_with("pg_xact") => !has_exact_horizon,
+        Flaw::WrongEntry { .. } if it.transaction().is_some() => !has_exact_horizon,
         Flaw::WrongEntry { .. } => is_primary,
-        _ => false,
+        _ => it.is_prepared_transaction(),
     });
-    match needs_checkpoint {
-        true => copies::settle(context).await?,
-        false => tokio::time::sleep(PAUSE).await,
+    if needs_checkpoint {
+        copies::settle(context).await?;
+        own.refresh(context).await?;
+        let ended = own.control.ended_before();
+        let has_ended = |xid: u32| ended.is_some_and(|ended| ended.wrapping_sub(xid).cast_signed() > 0);
+        suspects.retain(|suspect| suspect.transaction().is_none_or(has_ended));
+    } else {
+        tokio::time::sleep(PAUSE).await;
     }
     for peer in &mut *peers {
         peer.settle(own, SETTLE_TIMEOUT).await;
@@ -162,8 +167,8 @@ async fn still_in_use(context: &JobContext, outvoted: Vec<Outvoted>) -> anyhow::
             let nodes: Vec<u32> = all.iter().filter_map(node).collect();
             match relation::catalog(&context.settings.local(), place, &nodes).await? {
                 relation::Catalog::NoDatabase => all.clear(),
-                relation::Catalog::Has(known) => {
-                    all.retain(|one| node(one).is_none_or(|it| known.contains(&it)))
+                relation::Catalog::Has { nodes, is_home } => {
+                    all.retain(|one| node(one).map_or(is_home, |it| nodes.contains(&it)));
                 }
                 // The other members have the empty files of dropped tables until their next checkpoint.
                 relation::Catalog::Unreadable => all.retain(|one| one.suspect.flaw != Flaw::Missing),

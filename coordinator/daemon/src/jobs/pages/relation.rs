@@ -60,8 +60,8 @@ pub async fn relation_of(server: &ConnectTarget, path: &str) -> anyhow::Result<R
 pub(super) enum Catalog {
     /// There is no such database.
     NoDatabase,
-    /// These files belong to logged relations.
-    Has(Vec<u32>),
+    /// These files belong to logged relations. `is_home` is true for the default tablespace of the database.
+    Has { nodes: Vec<u32>, is_home: bool },
     /// Postgres refuses the question, as it does if the catalogs are damaged.
     Unreadable,
 }
@@ -78,30 +78,31 @@ pub(super) async fn catalog(
     place: RelationFile,
     nodes: &[u32],
 ) -> anyhow::Result<Catalog> {
-    let timeouts = SessionTimeouts::default();
+    let (timeouts, mut is_home) = (SessionTimeouts::default(), true);
     let ask = async {
         let mut session = PostgresSession::open(server, timeouts).await?;
         if let Some(oid) = place.database {
-            let rows = session
-                .simple(&format!("SELECT datname FROM pg_catalog.pg_database WHERE oid = {oid}"))
-                .await?;
-            let Some(name) = rows.into_iter().flatten().flatten().next() else {
+            let sql = format!("SELECT datname, dattablespace FROM pg_catalog.pg_database WHERE oid = {oid}");
+            let rows = session.simple(&sql).await?;
+            let Some([Some(name), home]) = rows.first().map(Vec::as_slice) else {
                 return Ok(Catalog::NoDatabase);
             };
-            session = PostgresSession::open(&server.in_database(&name), timeouts).await?;
+            is_home = *home == Some(place.tablespace.to_string());
+            session = PostgresSession::open(&server.in_database(name), timeouts).await?;
         }
+        // For a catalog in the file node map, the function ignores the tablespace.
         let sql = "SELECT node FROM unnest($2::oid[]) AS node, pg_filenode_relation($1, node) AS relation
-            WHERE relation IS NOT NULL AND NOT EXISTS (SELECT FROM pg_class WHERE oid = relation AND relpersistence <> 'p')";
+            WHERE relation IS NOT NULL AND NOT EXISTS (SELECT FROM pg_class
+                WHERE oid = relation AND (relpersistence <> 'p' OR (relfilenode = 0 AND NOT $3)))";
         session.simple("SET search_path = pg_catalog, pg_temp").await?;
-        let rows = session.query(sql, &[&place.tablespace, &nodes]).await?;
-        Ok::<_, QueryError>(Catalog::Has(rows.iter().map(|row| row.get(0)).collect()))
+        let rows = session.query(sql, &[&place.tablespace, &nodes, &is_home]).await?;
+        Ok::<_, QueryError>(Catalog::Has { nodes: rows.iter().map(|row| row.get(0)).collect(), is_home })
     };
     match ask.await {
-        // The database was dropped meanwhile, or its directory is missing. The next vote shows which.
         Err(error)
             if error.code().is_some_and(|code| !PASSING.iter().any(|class| code.starts_with(class))) =>
         {
-            Ok(Catalog::Unreadable)
+            Ok(if is_home { Catalog::Unreadable } else { Catalog::NoDatabase })
         }
         answer => Ok(answer?),
     }

@@ -61,6 +61,10 @@ pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
         let cause = entry.map(|entry| format!("only the entry {entry} of its quarantine has their rows"));
         context.retries.alarm(LAST_PAGES, cause, LAST_PAGES_WAY_OUT);
     }
+    context.pages.send_if_modified(|record| {
+        let is_clean = record.scan.is_none() && record.damaged.is_empty();
+        record.rechecked.take_if(|_| is_clean).is_some()
+    });
     super::save(&context.settings.paths, &context.pages).await;
 }
 

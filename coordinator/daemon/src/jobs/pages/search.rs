@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use matriarch_dcs::Lsn;
-use matriarch_page::transaction_log::{Entries, Log, SEGMENT_SIZE};
+use matriarch_page::transaction_log::{Dispute, Entries, Log, SEGMENT_SIZE};
 use matriarch_page::{Fork, HEADER_SIZE, PAGE_SIZE, PageState, RelationFile, Version, heap};
 use matriarch_postgres::controldata::ControlFile;
 use matriarch_postgres::data_files::{self, DataFile, Piece, list_local, without_temporary};
@@ -12,6 +12,7 @@ use matriarch_postgres::page_scan::{PageId, PageRun};
 use matriarch_postgres::{PostgresSession, run_blocking, small_files, tablespaces};
 use ring::digest::{SHA256, digest};
 
+use super::peers::OwnServer;
 use super::suspect::{Flaw, Suspect, read_whole};
 
 /// How many files of a log are compared at once.
@@ -29,9 +30,10 @@ pub(super) struct Differences {
 /// Compares the list of files, their lengths, the commit log and the multixacts.
 pub(super) async fn in_files(
     data_dir: &Path,
-    control: &ControlFile,
+    server: &OwnServer,
     other: &PostgresSession,
 ) -> anyhow::Result<Differences> {
+    let control = &server.control;
     let own_dir = data_dir.to_owned();
     let version = run_blocking(move || tablespaces::version_directory(&own_dir)).await?;
     let links = data_files::list(other, "pg_tblspc").await?.into_iter().filter(|link| link.size.is_none());
@@ -59,7 +61,7 @@ pub(super) async fn in_files(
         }
     }
     for log in Log::all(other.version() / 10_000) {
-        found.suspects.extend(in_log(data_dir, control, other, log).await?);
+        found.suspects.extend(in_log(data_dir, server, other, log).await?);
     }
     Ok(found)
 }
@@ -91,10 +93,7 @@ fn flaws(theirs: &DataFile, own_size: Option<u64>, control: &ControlFile) -> [Op
 /// Returns the entries that the local files must have. Blocking.
 fn entries(data_dir: &Path, control: &ControlFile, log: Log, major: u32) -> std::io::Result<Entries> {
     Ok(match log {
-        Log::Commits => Entries {
-            oldest: control.oldest_xid,
-            next: control.ended_before().unwrap_or(control.next_xid as u32),
-        },
+        Log::Commits => Entries { oldest: control.oldest_xid, next: control.next_xid as u32 },
         Log::Offsets { .. } => Entries { oldest: control.oldest_multixact, next: control.next_multixact },
         Log::Members => {
             let [_, offsets, _] = Log::all(major);
@@ -109,11 +108,12 @@ fn entries(data_dir: &Path, control: &ControlFile, log: Log, major: u32) -> std:
 
 async fn in_log(
     data_dir: &Path,
-    control: &ControlFile,
+    server: &OwnServer,
     other: &PostgresSession,
     log: Log,
 ) -> anyhow::Result<Vec<Suspect>> {
-    let (own_dir, own_control, major) = (data_dir.to_owned(), control.clone(), other.version() / 10_000);
+    let (own_dir, own_control, major) =
+        (data_dir.to_owned(), server.control.clone(), other.version() / 10_000);
     let entries = run_blocking(move || entries(&own_dir, &own_control, log, major)).await?;
     let mut suspects = Vec::new();
     if entries.oldest == entries.next {
@@ -131,14 +131,38 @@ async fn in_log(
         let hashes: Vec<Option<&[u8]>> = own.iter().map(|(_, hash, _)| Some(hash.as_ref())).collect();
         let changed = data_files::read_changed(other, &pieces.iter().collect::<Vec<_>>(), &hashes).await?;
         let dispute = move |((file, _, own), theirs): ((DataFile, _, Vec<u8>), Option<Vec<u8>>)| {
-            let index = log.first_dispute(file.name(), &own, &theirs?, entries)?;
-            Some(Suspect { file: file.path, flaw: Flaw::WrongEntry { index } })
+            Some((log.disputes(file.name(), &own, &theirs?, entries), file.path))
         };
-        let disputes =
+        let disputed =
             run_blocking(move || Ok(own.into_iter().zip(changed).filter_map(dispute).collect::<Vec<_>>()));
-        suspects.extend(disputes.await?);
+        for (disputes, file) in disputed.await? {
+            let first = match log {
+                Log::Commits => first_lost_commit(server, disputes).await?,
+                Log::Offsets { .. } | Log::Members => disputes.first().copied(),
+            };
+            suspects.extend(
+                first.map(|Dispute { index, .. }| Suspect { file, flaw: Flaw::WrongEntry { index } }),
+            );
+        }
     }
     Ok(suspects)
+}
+
+/// The file need not have the end of a transaction that began after the oldest one that was open at the checkpoint. So
+/// the server is asked about those: it takes one whose commit it has lost for aborted.
+async fn first_lost_commit(server: &OwnServer, disputes: Vec<Dispute>) -> anyhow::Result<Option<Dispute>> {
+    let next = server.control.next_xid;
+    let age = |xid: u32| (next as u32).wrapping_sub(xid);
+    let open = server.control.ended_before().map_or(0, age);
+    let old = disputes.iter().find(|it| age(it.number) > open).copied();
+    let Some(session) = server.session.as_ref().filter(|_| old.is_none() && !disputes.is_empty()) else {
+        return Ok(old);
+    };
+    let xids: Vec<i64> =
+        disputes.iter().map(|it| next.saturating_sub(age(it.number).into()).cast_signed()).collect();
+    let sql = "SELECT xid FROM unnest($1::int8[]) AS xid WHERE txid_status(xid) = 'aborted' LIMIT 1";
+    let lost = session.query(sql, &[&xids]).await?.first().map(|row| row.get::<_, i64>(0) as u32);
+    Ok(disputes.into_iter().find(|it| Some(it.number) == lost))
 }
 
 /// Returns the pages that are older than on the other member, although `redo` has passed the change.

@@ -142,6 +142,13 @@ impl Suspect {
         Ok(found.map(|(pieces, own)| Claim { suspect: self, pieces, own }))
     }
 
+    /// Returns the transaction, for an entry of the commit log.
+    pub(super) fn transaction(&self) -> Option<u32> {
+        let Flaw::WrongEntry { index } = self.flaw else { return None };
+        let file = u32::from_str_radix(self.file.strip_prefix("pg_xact/")?, 16).ok()?;
+        Some(file.wrapping_mul(4 * SEGMENT_SIZE as u32).wrapping_add(index as u32))
+    }
+
     /// True for the state of a prepared transaction.
     pub(super) fn is_prepared_transaction(&self) -> bool {
         self.file.starts_with("pg_twophase/")
