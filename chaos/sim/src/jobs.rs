@@ -216,6 +216,7 @@ impl World {
             Task::Rewind { from } => return self.rewind_from(name, &self.partner_or(from)),
             // The result is that of a new copy.
             Task::CatchUp { leader, from } => {
+                self.node(name).server.disk.damaged = false;
                 if std::mem::take(&mut self.node(name).faults.has_lost_data) {
                     self.node(name).config.unfit = None;
                 }

@@ -419,7 +419,7 @@ impl SimNode {
                 .clone()
                 .map_or(matriarch_dcs::Fitness::Fit, matriarch_dcs::Fitness::Unfit),
             bootstrap: self.config.bootstrap,
-            membership_file: None,
+            membership_file: self.server.disk.is_unmounted.then(|| "cluster".to_owned()),
             partners: 0,
             repair: self.config.repair,
             restores: self.config.backup.is_some(),

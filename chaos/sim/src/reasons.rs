@@ -4,7 +4,14 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 25] = [
+pub const ELSEWHERE: [(&str, &str, &str); 28] = [
+    ("WasMember", "random scripts unmount no volume", "volume-missing"),
+    ("VolumeAppeared", "random scripts unmount no volume", "volume-missing"),
+    (
+        "Stalled",
+        "random scripts damage no control file of a stopped standby",
+        "damaged-control-file-of-a-standby",
+    ),
     ("WaitForPartner", "random scripts have one cluster", "partner-unreachable"),
     ("PartnerIsStandby", "random scripts have one cluster", "partner-demotion-undone"),
     ("PartnerLeads", "random scripts have one cluster", "partner-has-taken-over"),

@@ -104,6 +104,10 @@ impl World {
                 self.node(name).config.unfit = None;
                 self.wake(name);
             }
+            ("mount" | "unmount", []) => {
+                self.node(name).server.disk.is_unmounted = verb == "unmount";
+                self.wake(name);
+            }
             ("lose-data", []) => {
                 let (node, defect) = (self.node(name), matriarch_dcs::Defect::LostData);
                 node.faults.has_lost_data = true;

@@ -205,6 +205,8 @@ pub struct SimDisk {
     pub unavailable: bool,
     /// True if the control file is damaged. A checkpoint of the running server writes it again.
     pub damaged: bool,
+    /// True if its volume is not mounted, so that the directory looks empty.
+    pub is_unmounted: bool,
     /// True if there is no free disk space.
     pub full: bool,
     /// True if the first WAL file of its last timeline is incomplete. A promotion then fails, and
@@ -290,6 +292,9 @@ impl SimServer {
     pub fn data(&self, bootstrapping: bool) -> DataDirState {
         if self.disk.unavailable {
             return DataDirState::NotRead;
+        }
+        if self.disk.is_unmounted {
+            return DataDirState::Empty;
         }
         if self.disk.damaged && self.dir.is_some() {
             return DataDirState::Damaged("pg_control cannot be read".into());

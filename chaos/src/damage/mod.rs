@@ -1,5 +1,5 @@
-//! The command `matriarch-chaos damage`: one fault in one file on one member, for every kind of file. It is the method of
-//! "Redundancy Does Not Imply Fault Tolerance" (Ganesan et al., FAST 2017).
+//! The command `matriarch-chaos damage`: one fault in one file on one member, for every kind of file. It is the method
+//! of "Redundancy Does Not Imply Fault Tolerance" (Ganesan et al., FAST 2017).
 
 mod cell;
 mod files;

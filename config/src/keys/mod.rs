@@ -2,6 +2,7 @@
 //! the reference page both use it.
 
 mod applications;
+mod drills;
 mod dynamic;
 mod node_file;
 mod sites;
@@ -76,7 +77,12 @@ impl ConfigKey {
 
 /// All keys, in the order of the reference page.
 pub(crate) fn all() -> impl Iterator<Item = &'static ConfigKey> {
-    node_file::KEYS.iter().chain(dynamic::KEYS).chain(applications::KEYS).chain(sites::KEYS)
+    node_file::KEYS
+        .iter()
+        .chain(dynamic::KEYS)
+        .chain(drills::KEYS)
+        .chain(applications::KEYS)
+        .chain(sites::KEYS)
 }
 
 /// Finds the key at a path. Exact names take precedence over `*`.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use rustix::process::{Pid, getpgid};
+use rustix::process::Pid;
 
 /// How often the bytes are counted within the time limit.
 const CHECKS: u32 = 4;
@@ -24,8 +24,10 @@ pub(crate) async fn until_idle(group: Option<Pid>, time: Duration) {
 /// Returns the bytes that the processes of this group and their ended children have read and written.
 fn transferred(group: Option<Pid>) -> u64 {
     let of_process = |entry: fs::DirEntry| {
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        (getpgid(Some(pid)).ok() == group).then_some(())?;
+        // The group is the third field after the name. That of a kernel thread is 0.
+        let status = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let own: i32 = status.rsplit_once(')')?.1.split_whitespace().nth(2)?.parse().ok()?;
+        (own == group?.as_raw_nonzero().get()).then_some(())?;
         let counters = fs::read_to_string(entry.path().join("io")).ok()?;
         let bytes =
             counters.lines().filter_map(|line| line.strip_prefix("rchar: ").or(line.strip_prefix("wchar: ")));

@@ -96,8 +96,8 @@ impl WalFiles {
         files::remove(&new).and(linked)
     }
 
-    /// Gives the segment with this position and the following ones their full size. Postgres cannot read the last page of
-    /// a short one, even after its WAL receiver has written there. The server must be stopped.
+    /// Gives the segment with this position and the following ones their full size. Postgres cannot read the last page
+    /// of a short one, even after its WAL receiver has written there. The server must be stopped.
     pub fn fill_short_segments(&self, from: Lsn) -> io::Result<()> {
         for at in (from.0..).step_by(self.segment_size as usize) {
             let Ok(found) = fs::metadata(self.segment(Lsn(at))) else { break };

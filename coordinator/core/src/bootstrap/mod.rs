@@ -86,8 +86,8 @@ pub fn without_leader(seen: &Observation, mut memory: Memory, view: &ClusterView
     }
 }
 
-/// Ends the daemon when the volume that it has waited for is mounted. Its store and its memory are there too, and it has
-/// opened others below the mount point.
+/// Ends the daemon when the volume that it has waited for is mounted. Its store and its memory are there too, and it
+/// has opened others below the mount point.
 pub fn restart_with_volume(seen: &Observation, memory: &Memory) -> Option<Decision> {
     let has_appeared =
         memory.bootstrap.waits_for_volume && matches!(seen.storage.data, DataDirState::Present(_));

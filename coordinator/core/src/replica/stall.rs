@@ -137,7 +137,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use matriarch_config::ClusterConfig;
-    use matriarch_dcs::{Lsn, StatusRecord};
+    use matriarch_dcs::{Initialize, Lsn, PostgresState, StatusRecord, SystemId};
 
     use super::*;
     use crate::sample::{self, name};
@@ -146,6 +146,9 @@ mod tests {
         let mut view = sample::view(StatusRecord::default());
         let leader = view.members.entry(name("n1")).or_default();
         (leader.role, leader.wal.xlog_location) = ("primary".into(), Some(Lsn(1 << 30)));
+        (leader.state, leader.conn_url) =
+            (PostgresState::Running, Some("postgres://n1:5432/postgres".into()));
+        view.initialize = Initialize::Done(SystemId(1));
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         seen.me.repair.by_pages = true;
         seen.postgres.running.as_mut().unwrap().standby.as_mut().unwrap().streaming = false;

@@ -1,5 +1,5 @@
-//! Keeps this host from archiving until it is known to belong to the owner of the repository. The gate is a stop file of
-//! pgBackRest that only `archive-push` sees, so the WAL waits in `pg_wal`. All functions block.
+//! Keeps this host from archiving until it is known to belong to the owner of the repository. The gate is a stop file
+//! of pgBackRest that only `archive-push` sees, so the WAL waits in `pg_wal`. All functions block.
 
 use std::io;
 use std::path::PathBuf;

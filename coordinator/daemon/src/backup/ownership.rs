@@ -55,8 +55,8 @@ pub(super) enum MarkState {
     Lacking,
 }
 
-/// Reads the mark of each repository, and lets this host archive if its cluster is the owner. The settings of pgBackRest
-/// must be written. A repository that cannot be read changes nothing: the work there reports that.
+/// Reads the mark of each repository, and lets this host archive if its cluster is the owner. The settings of
+/// pgBackRest must be written. A repository that cannot be read changes nothing: the work there reports that.
 ///
 /// # Errors
 /// If one belongs to other hosts.

@@ -1,5 +1,5 @@
-//! Keeps small files of our own in a repository of pgBackRest. `archive-push` takes any name, so they are in the archive
-//! of the present major version, and are encrypted like it.
+//! Keeps small files of our own in a repository of pgBackRest. `archive-push` takes any name, so they are in the
+//! archive of the present major version, and are encrypted like it.
 
 use anyhow::Context as _;
 use matriarch_postgres::{files, run_blocking};

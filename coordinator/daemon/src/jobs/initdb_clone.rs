@@ -52,7 +52,7 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<JobEffect> {
     if let matriarch_config::BootstrapMethod::Custom(method) = &settings.node.bootstrap.method {
         return bootstrap::bootstrap(context, method).await;
     }
-    crate::backup::ownership::check_unused(settings).await?;
+    (context.check_repository)(settings).await?;
     let new_dir = {
         let paths = settings.paths.clone();
         run_blocking(move || {

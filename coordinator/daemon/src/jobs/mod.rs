@@ -26,6 +26,7 @@ mod watch_archive_command;
 
 pub use evidence::record_in_store;
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use matriarch_api::client::RestClient;
@@ -42,6 +43,9 @@ use crate::lease::LeaseHandle;
 use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
 use crate::settings::Settings;
+
+/// A check of the backups, which use the jobs themselves.
+pub type RepositoryCheck = fn(&Settings) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send + '_>>;
 
 /// The input of a job.
 pub struct JobContext {
@@ -90,6 +94,8 @@ pub struct JobContext {
     pub disk_probe: DiskProbe,
     /// What is known about the data pages.
     pub pages: pages::SharedPages,
+    /// Fails if the repository has backups, so that no empty cluster takes their place.
+    pub check_repository: RepositoryCheck,
     /// Starts a cycle of the main loop, before the job has ended.
     pub refresh: Arc<Notify>,
 }

@@ -304,6 +304,7 @@ impl Node {
             retries: self.retries.clone(),
             disk_probe: self.postgres.disk_probe.clone(),
             pages: self.postgres.pages.record(),
+            check_repository: |settings| Box::pin(crate::backup::ownership::check_unused(settings)),
             refresh: Arc::clone(&self.wakeup.refresh),
         }
     }

@@ -130,11 +130,11 @@ impl Peer {
             peer.reach(Lsn(own.control.checkpoint.0 + 1)).await?;
             anyhow::Ok(copies::open(peer.server.clone()).await?.checkpoint(patience).await?)
         };
+        self.format = FileFormat::read(&self.session).await.unwrap_or(self.format);
         if self.format.redo < own.control.redo
             && let Err(error) = flush(self).await
         {
             tracing::debug!("{} has made no restart point: {error:#}", self.name);
         }
-        self.format = FileFormat::read(&self.session).await.unwrap_or(self.format);
     }
 }
