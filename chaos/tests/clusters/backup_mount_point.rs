@@ -27,7 +27,7 @@ async fn an_empty_mount_point_is_no_new_repository() {
     cluster.store.put(&cluster.key("matriarch/backup_results"), &long_ago.to_string()).await.unwrap();
 
     let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    change_settings(&cluster, second, json!({"drill": {"schedule": "0 6 * * 0"}})).await;
+    change_settings(&cluster, second, json!({"drill": {"enabled": true}})).await;
     let refusal = until(TIMEOUT, "the refusal", async || {
         let (code, text) = ctl(&cluster, &["backup", "check"]).await;
         Ok((code == Some(1) && text.contains("mount its volume")).then_some(()))
@@ -43,7 +43,7 @@ async fn an_empty_mount_point_is_no_new_repository() {
     cluster.explain(told.await).unwrap();
     why_says(&cluster, "hours late").await;
     assert!(doctor(&cluster, second).contains("hours late: run matriarchctl backup drill"));
-    change_settings(&cluster, second, json!({"drill": null})).await;
+    change_settings(&cluster, second, json!({"drill": {"enabled": false}})).await;
 
     move_directory(&repository, &cluster.dir().join("mount-point"));
     move_directory(&aside, &repository);

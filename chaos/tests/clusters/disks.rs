@@ -98,7 +98,7 @@ async fn a_dead_standby_does_not_fill_the_other_disks() {
     }
     assert_ne!(leader.cell(&slot).await.unwrap(), before);
     for node in survivors {
-        assert!(node.log().contains("this absent member is filling the disk"), "{}", node.log());
+        assert!(node.log().contains("its WAL is filling the disk"), "{}", node.log());
     }
 }
 

@@ -16,13 +16,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends of files that the running daemon may create at any time. It replaces its files with temporary
 /// ones.
-const OF_DAEMON: [&str; 9] = [
+const OF_DAEMON: [&str; 10] = [
     ".key",
     ".matriarch-new",
     ".approvals",
     ".audit",
     ".decisions",
     ".known",
+    ".pages",
     ".promise",
     ".promoted",
     ".secret",
