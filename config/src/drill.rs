@@ -42,7 +42,7 @@ pub struct DrillSettings {
 impl DrillSettings {
     pub(crate) fn read(document: &YamlNode) -> Self {
         let schedule = read::text(document, "drill.schedule");
-        // Nobody has said how long a restore may take, and a large one takes hours.
+        // No setting says how long a restore may take, and a large one takes hours.
         let max_duration = Duration::from_secs(if schedule.is_none() { 24 * 3600 } else { 900 });
         let is_on = read::boolean(document, "drill.enabled", true);
         Self {

@@ -124,7 +124,8 @@ async fn in_pause_a_restart_starts_a_crashed_primary() {
         "{}",
         cluster.report()
     );
-    assert_eq!(leader.cell("select pg_is_in_recovery()").await.unwrap(), "f");
+    // It starts once more, to let clients in.
+    cluster.wait_answer(leader, "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
     assert_eq!(cluster.wait_leader(&[], TIMEOUT).await.unwrap().name, leader.name);
     cluster.patch_config_on(leader, &json!({"pause": null})).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

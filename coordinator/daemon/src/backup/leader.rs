@@ -434,7 +434,7 @@ impl LeaderWork<'_> {
         self.retries.alarm(&self.state.named(PAGES), known.damaged_pages, AFTER_DAMAGED_PAGES);
     }
 
-    /// Publishes when the next drill is due. One that nobody has scheduled is never due without room.
+    /// Publishes when the next drill is due. One of the default schedule is never due without room.
     async fn show_next_drill(&self) {
         let (drill, size) =
             (&self.backup.drill, self.state.get().backups.last().map_or(0, |newest| newest.size));

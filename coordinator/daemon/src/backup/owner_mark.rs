@@ -45,7 +45,7 @@ impl OwnerMark {
         Self { members, renewed: Some(unix_time()), replaced }
     }
 
-    /// Reads it. `None` if nobody has used the repository.
+    /// Reads it. `None` if the repository is unused.
     pub(super) async fn read(tool: &PgBackRest) -> anyhow::Result<Option<Self>> {
         let Some(stanza) = tool.existing_stanza().await? else { return Ok(None) };
         if let Some(text) = tool.fetch_file(&stanza, FILE).await? {
