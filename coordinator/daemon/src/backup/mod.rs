@@ -129,7 +129,7 @@ impl BackupWorker {
         }
     }
 
-    /// Requests this work. It begins at once. A drill that nobody has asked for makes way, and is repeated later.
+    /// Requests this work. It begins at once. A scheduled drill makes way, and is repeated later.
     ///
     /// # Errors
     /// If other work runs.
