@@ -265,7 +265,7 @@ async fn damaged_backups_are_found_and_named() {
         json!({"matriarch": {"min_free_space": null}, "backup": {"repository": theirs}}),
     )
     .await;
-    refused(&cluster, &["restore", "--to", "latest"], "belongs to the cluster at").await;
+    refused(&cluster, &["restore", "--to", "latest"], "has the backups of another cluster").await;
     refused(&cluster, &["backup", "run"], "belongs to the cluster at").await;
 }
 
