@@ -147,7 +147,7 @@ mod tests {
         let leader = view.members.entry(name("n1")).or_default();
         (leader.role, leader.wal.xlog_location) = ("primary".into(), Some(Lsn(1 << 30)));
         (leader.state, leader.conn_url) =
-            (PostgresState::Running, Some("postgres://n1:5432/postgres".into()));
+            (PostgresState::Running.into(), Some("postgres://n1:5432/postgres".into()));
         view.initialize = Initialize::Done(SystemId(1));
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         seen.me.repair.by_pages = true;
