@@ -189,14 +189,7 @@ impl World {
                 server.crash(ProcessState::Gone);
                 server.process = ProcessState::Gone;
             }
-            Task::Checkpoint => {
-                self.node(name).server.disk.damaged = false;
-                if let Some(dir) = &mut self.node(name).server.dir {
-                    dir.checkpoint = dir.wal.end;
-                    dir.to_recover = 0;
-                    dir.settled = true;
-                }
-            }
+            Task::Checkpoint => self.end_checkpoint(name),
             Task::SendWal { to, .. } => return self.send_wal(name, to),
             Task::CloneRemote => return self.clone_remote(name),
             Task::CloneFromBackup => return self.restore(name),
@@ -257,6 +250,15 @@ impl World {
             },
         }
         Ok(())
+    }
+
+    fn end_checkpoint(&mut self, name: &NodeName) {
+        self.node(name).server.disk.damaged = false;
+        if let Some(dir) = &mut self.node(name).server.dir {
+            dir.checkpoint = dir.wal.end;
+            dir.to_recover = 0;
+            dir.settled = true;
+        }
     }
 
     fn end_stop(&mut self, name: &NodeName, mode: StopMode) {

@@ -199,7 +199,7 @@ async fn inject(
     let _load = if sizes.busy { Some(sizes.load(cluster, leader).await?) } else { None };
     let history_writer = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let running_clients = RunningClients::inserting(routed, &cluster.servers(), &history_writer);
+    let running_clients = RunningClients::inserting(routed, &cluster.servers(), 1, &history_writer);
     let applications = match bouncer {
         Some(bouncer) => {
             Some(Applications::start_as(APPLICATION_ROLE, leader, &[bouncer.address], EACH).await?)

@@ -79,13 +79,14 @@ pub async fn round(
     cluster: &Cluster,
     site: &str,
     disaster: Disaster,
+    slowdown: u32,
 ) -> anyhow::Result<(ClientImpact, Duration)> {
     let leader = cluster.wait_healthy(TIMEOUT).await?;
     leader.sql("drop table if exists writes, accounts, registers, lists").await?;
     clients::tables(leader).await?;
     let history = HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let clients = RunningClients::inserting(routed, &cluster.servers(), &history);
+    let clients = RunningClients::inserting(routed, &cluster.servers(), slowdown, &history);
     acknowledged(&clients, &history).await?;
     tokio::time::sleep(PAUSE).await;
 
@@ -151,7 +152,7 @@ pub(super) async fn play(rounds: usize) -> anyhow::Result<()> {
             };
             place_leader(&cluster, site, sites.is_empty() || number % 4 < 2).await?;
             let leader = leading_site(&cluster).await?;
-            let (impact, commit) = round(&cluster, site, disaster).await?;
+            let (impact, commit) = round(&cluster, site, disaster, 1).await?;
             println!("  {site} {disaster:?}, leader in {leader}: {impact}");
             ensure!(
                 impact.lost == 0 && impact.overlap.is_zero(),

@@ -366,7 +366,9 @@ impl Cluster {
     pub async fn wait_healthy(&self, limit: Duration) -> anyhow::Result<&ClusterNode> {
         let healthy = until(limit, "a leader with every other member streaming", async || {
             let Some(leader) = self.leader().await else { return Ok(None) };
-            let ready = self.members_are_well(leader).await? && self.all_stream_from(leader).await?;
+            let ready = self.members_are_well(leader).await?
+                && self.all_are_measured(leader).await?
+                && self.all_stream_from(leader).await?;
             Ok(ready.then_some(leader))
         });
         let error = match healthy.await {
@@ -430,6 +432,16 @@ impl Cluster {
         let awaited: usize = leader.cell(sql).await?.parse()?;
         anyhow::ensure!(awaited >= wanted, "Postgres asks {awaited} of {wanted} standbys to confirm commits");
         Ok(())
+    }
+
+    /// A standby that has just started does not lead before it has checked its files.
+    async fn all_are_measured(&self, leader: &ClusterNode) -> anyhow::Result<bool> {
+        for standby in self.others(leader) {
+            if standby.get("/patroni").await?.json().pointer("/patroni/is_measuring").is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn all_stream_from(&self, leader: &ClusterNode) -> anyhow::Result<bool> {

@@ -8,6 +8,9 @@ use matriarch_dcs::Moment;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest interval. A long wait checks less often, to leave CPU time for other processes.
 const LONGEST_INTERVAL: Duration = Duration::from_millis(250);
+/// A check is slow if the machine is busy, and each login keeps it so. The next one then waits this many times as long
+/// as the last one took, up to the second value.
+const REST: (u32, Duration) = (4, Duration::from_millis(500));
 
 /// Calls `probe` until it returns a value. Its errors count as "not yet".
 ///
@@ -21,6 +24,7 @@ pub async fn until<T>(
     let began = Moment::now();
     let deadline = began + limit;
     loop {
+        let asked = Moment::now();
         let looked = probe().await;
         if let Ok(Some(value)) = looked {
             return Ok(value);
@@ -29,6 +33,7 @@ pub async fn until<T>(
             let last = looked.err().map(|err| format!(" (last: {err:#})")).unwrap_or_default();
             anyhow::bail!("waited {limit:?} for {what}, in vain{last}");
         }
-        tokio::time::sleep((Moment::now().since(began) / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL)).await;
+        let interval = (Moment::now().since(began) / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL);
+        tokio::time::sleep(interval.max((Moment::now().since(asked) * REST.0).min(REST.1))).await;
     }
 }

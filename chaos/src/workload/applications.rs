@@ -22,7 +22,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long the applications may take until they have written something.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two pieces of work.
-const WORK_INTERVAL: Duration = Duration::from_millis(10);
+const WORK_INTERVAL: Duration = Duration::from_millis(30);
 
 /// What one application does again and again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

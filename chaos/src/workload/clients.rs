@@ -52,17 +52,9 @@ fn servers_of(client: u16, routed: Option<SocketAddr>, nodes: &[SocketAddr]) -> 
 impl RunningClients {
     /// Starts the clients that insert rows: number 0 through HAProxy, number 1 at the first node that
     /// accepts writes, and one for each node. `routed` is the write address of HAProxy, `nodes` are those
-    /// of the nodes.
+    /// of the nodes. Their pauses are `slowdown` times the usual ones.
     #[must_use]
     pub fn inserting(
-        routed: Option<SocketAddr>,
-        nodes: &[SocketAddr],
-        history_writer: &HistoryWriter,
-    ) -> Self {
-        Self::inserting_slower(routed, nodes, 1, history_writer)
-    }
-
-    fn inserting_slower(
         routed: Option<SocketAddr>,
         nodes: &[SocketAddr],
         slowdown: u32,
@@ -86,8 +78,7 @@ impl RunningClients {
         running_clients
     }
 
-    /// Starts the clients of [`Self::inserting`], and those that read and run transactions. Their pauses are
-    /// `slowdown` times the usual ones.
+    /// Starts the clients of [`Self::inserting`], and those that read and run transactions.
     #[must_use]
     pub fn start(
         routed: Option<SocketAddr>,
@@ -96,7 +87,7 @@ impl RunningClients {
         slowdown: u32,
         history_writer: &HistoryWriter,
     ) -> Self {
-        let mut running_clients = Self::inserting_slower(routed, nodes, slowdown, history_writer);
+        let mut running_clients = Self::inserting(routed, nodes, slowdown, history_writer);
         for (node, server) in (0u8..).zip(nodes) {
             let watch = running_clients.stop.subscribe();
             running_clients.clients.spawn(reader::read(

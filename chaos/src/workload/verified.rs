@@ -13,7 +13,7 @@ use crate::workload::{InsertOutcome, InsertRecord, Workload};
 /// Time limit of a recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
-const INSERT_INTERVAL: Duration = Duration::from_millis(10);
+const INSERT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether commits wait for a standby.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

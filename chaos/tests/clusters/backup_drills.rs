@@ -67,7 +67,7 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
     assert_eq!(first["drill"]["problems"], json!([]));
     assert!(first["next_drill_at"].as_u64() > first["good_drill_at"].as_u64(), "{first}");
 
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     leader.sql("create table orders as select i as id, now() as at, i / 7.0::float8 as t from generate_series(1, 42) i").await.unwrap();
     let queries = json!({"select count(*), max(id) from public.orders": "42|42", "select true from orders limit 1": true});
     let checks = json!({"amcheck": true, "queries": queries, "row_counts": ["writes"], "checksums": ["public.orders"]});

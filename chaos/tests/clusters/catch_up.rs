@@ -163,6 +163,51 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
     leader.sql("drop table t").await.unwrap();
 }
 
+#[tokio::test]
+async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten() {
+    let cluster = &Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let mut files = Vec::new();
+    for table in ["short", "hole", "emptied"] {
+        leader.sql(&format!("create table {table} as select generate_series(1, 5000) as id")).await.unwrap();
+        leader.sql(&format!("vacuum freeze {table}")).await.unwrap();
+        files.push(leader.cell(&format!("select pg_relation_filepath('{table}')")).await.unwrap());
+    }
+    flush(cluster, &standbys).await;
+    // Until the next checkpoint, the map on the disk has pages that this table has not.
+    leader.sql("delete from emptied where id > 10").await.unwrap();
+    leader.sql("vacuum emptied").await.unwrap();
+    assert_eq!(done(cluster, &["verify"]).await.matches("no damage in").count(), 3);
+
+    let open = |node: &ClusterNode, file: &str| OpenOptions::new().write(true).open(node.data().join(file));
+    for node in &cluster.nodes {
+        open(node, &files[0]).unwrap().set_len(3 * 8192).unwrap();
+        open(node, &files[1]).unwrap().write_all_at(&[0; 8192], 2 * 8192).unwrap();
+    }
+    let said = refused(cluster, &["verify"], "nothing is overwritten").await;
+    let hole = format!("block 2 of {} is missing or empty, for the table public.hole", files[1]);
+    assert_eq!(
+        (said.matches(&hole).count(), said.matches("the table public.short").count()),
+        (3, 3),
+        "{said}"
+    );
+    assert!(done(cluster, &["list"]).await.contains("it has lost rows"));
+    leader.sql("drop table short, hole").await.unwrap();
+    done(cluster, &["verify"]).await;
+
+    leader.sql("create table t as select 1; select from t").await.unwrap();
+    leader.sql("select from t").await.unwrap();
+    flush(cluster, &standbys).await;
+    for node in &cluster.nodes {
+        open(node, "pg_xact/0000").unwrap().write_all_at(&[0; 8192], 0).unwrap();
+    }
+    refused(cluster, &["verify", "demo", &leader.name], "pg_xact/0000 lacks the commit of").await;
+    for node in &cluster.nodes {
+        assert_eq!(entries(node, "pages").await.unwrap(), Vec::<String>::new());
+        assert!(!node.whole_log().contains("catching up"), "{}", node.log());
+    }
+}
+
 /// `matriarch-chaos damage` plays the whole matrix.
 #[tokio::test]
 async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {

@@ -101,7 +101,7 @@ async fn backed(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
 }
 
 async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await?;
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await?;
     until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
     one_file(cluster, backed(cluster).await?).await?;
     everything(cluster, backed(cluster).await?).await?;

@@ -29,7 +29,7 @@ fn on_three_etcd() -> Spec {
 /// Starts a cluster and its clients. Waits until the failsafe key lists every member on every node.
 async fn start(spec: Spec) -> (Cluster, Workload) {
     let cluster = Cluster::healthy(spec).await.unwrap();
-    let mut workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let mut workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     for server in cluster.servers() {
         workload.add_client(&[server], Duration::from_millis(20));
     }
@@ -337,7 +337,7 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
 async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
     let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&json!({"synchronous_mode": true}));
     let cluster = Cluster::healthy(spec).await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let before = leader.timeline().await.unwrap();
@@ -365,7 +365,7 @@ async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
 #[tokio::test]
 async fn a_full_store_is_logged_and_causes_no_demotion() {
     let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&json!({"ttl": 10}))).await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };

@@ -19,7 +19,7 @@ async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
         Cluster::healthy(Spec::like_patroni(3).run_by(HaProgram::Patroni).with_haproxy()).await.unwrap();
     let dir = cluster.dir().to_path_buf();
     let leader = cluster.roles().await.unwrap().0;
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
 
     let killed = Moment::now();

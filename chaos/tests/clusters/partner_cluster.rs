@@ -86,7 +86,7 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
 
     let file = west.nodes[0].file().display().to_string();
     let (history, all) = (HistoryWriter::new(Moment::now()), [east.servers(), west.servers()].concat());
-    let writers = RunningClients::inserting(None, &all, &history);
+    let writers = RunningClients::inserting(None, &all, 4, &history);
     interrupt_switchover(&east, &west, &file).await;
     let is_listed = until(TIMEOUT, "a standby that streams", async || {
         let listed = east.matriarchctl(&["list", "-f", "tsv"]).await?.out;
@@ -113,7 +113,7 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
     let said = west.matriarchctl(&["promote-cluster", "--force"]).await.unwrap();
     assert_eq!(said.code, Some(0), "{said:?}");
 
-    let writers = RunningClients::inserting(None, &east.servers(), &HistoryWriter::new(Moment::now()));
+    let writers = RunningClients::inserting(None, &east.servers(), 4, &HistoryWriter::new(Moment::now()));
     west.roles().await.unwrap().0.sql("truncate writes").await.unwrap();
     for node in &east.nodes {
         node.start().unwrap();
@@ -261,7 +261,7 @@ async fn random_rounds(mut sides: [&Cluster; 2], minutes: u64) {
             leading.nodes.iter().for_each(matriarch_chaos::ClusterNode::kill);
             done(standby, &["promote-cluster", "--force"]).await;
         }
-        let writers = RunningClients::inserting(None, &all, &HistoryWriter::new(Moment::now()));
+        let writers = RunningClients::inserting(None, &all, 4, &HistoryWriter::new(Moment::now()));
         match kind {
             0 => leading.nodes.iter().for_each(|node| node.start().unwrap()),
             1 => with_a_fault(sides, &["new-passwords", "--force"], &mut random).await,

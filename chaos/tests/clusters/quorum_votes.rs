@@ -36,7 +36,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
         Ok(record.filter(|record| both(&record.value) && record.value.contains("\"quorum\":1")))
     });
     cluster.explain(named.await).unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
 
     let lease = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap().lease;
     // Freeze the relay first. Otherwise this standby could take over while the leader is being killed.

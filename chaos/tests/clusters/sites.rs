@@ -28,7 +28,7 @@ async fn the_loss_of_a_site_costs_no_commit_and_no_person() {
     let first = sites::leading_site(&cluster).await.unwrap();
     // The second round finds the leader in the other site.
     for disaster in [Disaster::CutOff, Disaster::Lost] {
-        let (impact, _) = sites::round(&cluster, first, disaster).await.unwrap();
+        let (impact, _) = sites::round(&cluster, first, disaster, 4).await.unwrap();
         assert!(impact.lost == 0 && impact.overlap.is_zero(), "{disaster:?}: {impact}");
         assert_ne!(sites::leading_site(&cluster).await.unwrap(), first);
     }

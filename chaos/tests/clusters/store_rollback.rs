@@ -32,7 +32,7 @@ async fn an_old_backup_of_the_store_does_not_choose_the_leader() {
     let spec = Spec { etcd: 1, ..Spec::like_patroni(3) }.dcs(&settings);
     let cluster = Cluster::healthy(spec).await.unwrap();
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(5)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     let first = cluster.roles().await.unwrap().0;
     wait_synchronous(&cluster, first).await;
 

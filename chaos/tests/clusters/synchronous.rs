@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 /// Time limit of a recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
-const PACE: Duration = Duration::from_millis(5);
+const PACE: Duration = Duration::from_millis(15);
 
 static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::like_patroni(3));
 

@@ -10,6 +10,7 @@ const INFOMASK: usize = 20;
 const ROW_HEADER: usize = 23;
 /// Bits of `t_infomask`. Both hints about `xmin` together mean that the row is frozen.
 const XMIN_HINTS: u16 = 0x0300;
+const XMIN_COMMITTED: u16 = 0x0100;
 const XMAX_HINTS: u16 = 0x0C00;
 const XMAX_IS_MULTI: u16 = 0x1000;
 const LP_NORMAL: u32 = 1;
@@ -57,6 +58,17 @@ pub fn clear_hints(page: &mut [u8; PAGE_SIZE], number: u32, has_checksums: bool,
     has_changed
 }
 
+/// Returns the transactions that have committed according to the rows which they wrote in this valid page.
+#[must_use]
+pub fn hinted_commits(page: &[u8]) -> Vec<u32> {
+    let is_hinted = |row: &usize| field(page, row + INFOMASK) & XMIN_HINTS == XMIN_COMMITTED;
+    let hinted = rows(page).unwrap_or_default().into_iter().filter(is_hinted);
+    let mut xids: Vec<u32> =
+        hinted.map(|row| word(page, row)).filter(|xid| *xid >= FIRST_NORMAL_XID).collect();
+    xids.dedup();
+    xids
+}
+
 /// True if two valid versions of a page differ in more than hints. Their LSNs can differ for a hint alone.
 #[must_use]
 pub fn has_other_content(one: &[u8], other: &[u8]) -> bool {
@@ -90,6 +102,14 @@ pub fn is_visible_in_map(map: &[u8], number: u32) -> bool {
     map.get(PAGE_HEADER + index / 4).is_some_and(|byte| (byte >> (index % 4 * 2)) & 1 == 1)
 }
 
+/// Returns the last page of the table that this page of the map calls visible. `block` is its place in the map.
+#[must_use]
+pub fn last_visible(map: &[u8], block: u32) -> Option<u32> {
+    let first = block.checked_mul(PAGES_PER_MAP)?;
+    let last_byte = map.get(PAGE_HEADER..)?.iter().rposition(|byte| *byte != 0)? as u32;
+    (first..first.checked_add((last_byte + 1) * 4)?).rev().find(|number| is_visible_in_map(map, *number))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,6 +129,21 @@ mod tests {
             put(at, &(value as u16).to_ne_bytes());
         }
         page
+    }
+
+    #[test]
+    fn a_frozen_row_and_one_without_a_hint_name_no_commit() {
+        let rows =
+            [(7, 0, 0x0900), (7, 0, 0x0900), (8, 0, 0x0B00), (9, 0, 0x0800), (10, 0, 0x0A00), (1, 0, 0x0100)];
+        assert_eq!(hinted_commits(&page(&rows)), [7]);
+    }
+
+    #[test]
+    fn the_last_visible_page_is_counted_from_the_start_of_the_table() {
+        let mut map = [0; PAGE_SIZE];
+        assert_eq!(last_visible(&map, 0), None);
+        map[PAGE_HEADER + 2] = 0b0000_1101;
+        assert_eq!([0, 1].map(|block| last_visible(&map, block)), [Some(9), Some(PAGES_PER_MAP + 9)]);
     }
 
     #[test]

@@ -11,7 +11,8 @@ pub const SEGMENT_SIZE: usize = PAGES_PER_SEGMENT * PAGE_SIZE;
 const GROUP_SIZE: usize = 20;
 /// More than the transactions that can be open at a checkpoint.
 const MAX_DISPUTES: usize = 20_000;
-const COMMITTED: u64 = 1;
+/// The entry of a committed transaction.
+pub const COMMITTED: u64 = 1;
 const ABORTED: u64 = 2;
 
 /// A log with one entry for each number.
@@ -35,6 +36,14 @@ pub struct Entries {
     pub oldest: u32,
     /// The one after the last.
     pub next: u32,
+}
+
+impl Entries {
+    /// True if this one is among them.
+    #[must_use]
+    pub const fn contains(self, number: u32) -> bool {
+        number.wrapping_sub(self.oldest) < self.next.wrapping_sub(self.oldest)
+    }
 }
 
 /// An entry on which two members differ.
@@ -105,9 +114,8 @@ impl Log {
         let per_file = self.entries_per_page() * PAGES_PER_SEGMENT;
         let Ok(file) = u64::from_str_radix(name, 16) else { return Vec::new() };
         let first = file.wrapping_mul(per_file as u64) as u32;
-        let count = entries.next.wrapping_sub(entries.oldest);
         let is_disputed = |entry: &Dispute| {
-            entry.number.wrapping_sub(entries.oldest) < count
+            entries.contains(entry.number)
                 && match (self.value(own, entry.index), self.value(other, entry.index)) {
                     (_, None) => false,
                     (None, Some(ABORTED)) => self != Self::Commits,

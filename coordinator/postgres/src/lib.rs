@@ -9,6 +9,7 @@ pub mod conf;
 mod connect;
 pub mod connection_test;
 pub mod conninfo;
+pub mod contradictions;
 pub mod controldata;
 mod crc32c;
 pub mod data_files;

@@ -6,11 +6,12 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::{fmt, io};
 
-use matriarch_page::{Fork, PAGE_SIZE, PAGES_PER_FILE, PageState, RelationFile, check};
+use matriarch_page::{Fork, PAGE_SIZE, PAGES_PER_FILE, PageState, RelationFile, check, heap};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use crate::contradictions::{Contradiction, CrossCheck};
 use crate::data_files::{DataFile, Piece, list_local, without_temporary};
 use crate::tablespaces;
 
@@ -42,6 +43,16 @@ impl PageId {
             segment => format!("{file}.{segment}"),
         };
         Self { file, block: number % PAGES_PER_FILE }
+    }
+
+    /// Returns the page of the visibility map that describes the page with this number in the same table.
+    pub fn visibility_map(&self, number: u32) -> Self {
+        let name = self.file.rfind('/').map_or(0, |slash| slash + 1);
+        let table = match self.file.rsplit_once('.') {
+            Some((table, _)) if table.len() > name => table,
+            _ => &self.file,
+        };
+        Self { file: format!("{table}_vm"), block: heap::map_page(number) }
     }
 
     /// Its start in the file, in bytes.
@@ -135,6 +146,8 @@ pub struct Findings {
     pub empty: Vec<PageId>,
     /// All pages, without those of the maps.
     pub runs: Vec<PageRun>,
+    /// The first page of each read that does not fit the other files.
+    pub contradictions: Vec<Contradiction>,
 }
 
 /// Goes through the files of all logged relations, in the order of their paths. No other member has an unlogged one.
@@ -145,12 +158,13 @@ pub struct Scanner {
     /// The rest of the directory of that page, last file first.
     files: Vec<DataFile>,
     buffer: Vec<u8>,
+    cross_check: CrossCheck,
 }
 
 impl Scanner {
     /// Begins at this page. The default one is before the first.
-    pub fn new(next: PageId) -> Self {
-        Self { next: Some(next), files: Vec::new(), buffer: Vec::new() }
+    pub fn new(next: PageId, cross_check: CrossCheck) -> Self {
+        Self { next: Some(next), files: Vec::new(), buffer: Vec::new(), cross_check }
     }
 
     /// Reads about a megabyte. Blocking.
@@ -171,10 +185,15 @@ impl Scanner {
                 read => {
                     let number =
                         RelationFile::parse(&first.file).map_or(0, |file| file.first_page) + first.block;
-                    (number..)
-                        .zip(read?.chunks(PAGE_SIZE))
-                        .map(|(at, it)| check(it, at, has_checksums))
-                        .collect()
+                    let pages = read?.chunks(PAGE_SIZE);
+                    let states: Vec<PageState> =
+                        (number..).zip(pages.clone()).map(|(at, it)| check(it, at, has_checksums)).collect();
+                    // The scan reports another file that cannot be read when it gets there.
+                    let inspect = |(block, (content, state)): (u32, (&[u8], &PageState))| {
+                        self.cross_check.inspect(data_dir, (&first.file, block), content, *state).ok()?
+                    };
+                    found.contradictions.extend((first.block..).zip(pages.zip(&states)).find_map(inspect));
+                    states
                 }
             };
             for (index, state) in states.iter().enumerate() {

@@ -12,6 +12,7 @@ pub(super) mod repair;
 mod round;
 mod schedule;
 mod search;
+mod shared_damage;
 mod suspect;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use matriarch_api::command::verify::PageVerification;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_dcs::{Defect, Moment, Unfit};
+use matriarch_postgres::contradictions::Contradiction;
 use matriarch_postgres::page_scan::PageId;
 use matriarch_postgres::{Paths, files, run_blocking};
 use serde::{Deserialize, Serialize};
@@ -103,6 +105,11 @@ pub struct PageRecord {
     unreported: Option<String>,
     /// Names files that no longer differ, until a scan has ended. Replay fills a short file with empty pages.
     rechecked: Option<String>,
+    /// The pages that do not fit the other files of this member, until a checkpoint has shown if that lasts.
+    doubts: Vec<Contradiction>,
+    /// Names the rows that are lost according to those pages. Later writes can erase the proof, so it stays until
+    /// `matriarchctl verify` finds none.
+    shared_damage: Option<String>,
     /// When pages or files were replaced.
     repairs: Vec<u64>,
     #[serde(skip)]
@@ -140,6 +147,7 @@ impl PageRecord {
     /// Begins a comparison and a scan.
     fn begin_scan(&mut self, reason: ScanReason) {
         self.comparison.request();
+        self.shared_damage.take_if(|_| reason == ScanReason::Operator);
         self.scan_from_start(reason);
     }
 
@@ -292,6 +300,10 @@ impl PageVerifier {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let is_after_boot =
             server == ServerState::LeftToOperator || (is_first && server == ServerState::Down);
+        // The election must not wait for a comparison with a dead host.
+        if self.is_gate_closed && self.gate.loses_leader(situation) {
+            self.interrupt();
+        }
         self.record.send_if_modified(|record| {
             record.comparison.is_after_boot |= is_after_boot;
             record.comparison.is_awaited |= is_after_boot;
@@ -409,14 +421,17 @@ impl PageVerifier {
     pub fn report(&self) -> PageVerification {
         let record = self.record.borrow();
         let files = record.lost.iter().flat_map(|lost| &lost.suspects).map(|suspect| suspect.file.clone());
+        let found = record.lost.as_ref().map(|lost| lost.sentence.clone()).or(record.found.clone());
+        let shared =
+            record.shared_damage.clone().filter(|_| !record.has_lost_data() && record.damaged.is_empty());
         PageVerification {
             is_running: record.scan.is_some(),
             bytes: record.scan.as_ref().map_or(record.verified.unwrap_or_default().1, |scan| scan.done),
             total: record.scan.as_ref().and_then(|scan| scan.total),
             verified_at: record.verified.map(|(at, _)| at),
-            found: record.lost.as_ref().map(|lost| lost.sentence.clone()).or(record.found.clone()),
             damaged: files.chain(record.damaged.iter().map(ToString::to_string)).collect(),
-            obstacle: record.obstacle.clone(),
+            obstacle: shared.as_ref().map(|_| shared_damage::WAY_OUT.to_owned()).or(record.obstacle.clone()),
+            found: shared.or(found),
             limit: record.limit.map(str::to_owned),
             error: record.error.clone(),
         }

@@ -8,6 +8,7 @@ use matriarch_api::backups::BackupCatalog;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_dcs::Moment;
 use matriarch_page::PageState;
+use matriarch_postgres::contradictions::CrossCheck;
 use matriarch_postgres::data_files::FileFormat;
 use matriarch_postgres::page_scan::{self, Findings, Scanner};
 use matriarch_postgres::{Paths, PostgresSession, controldata, fitness, run_blocking};
@@ -15,7 +16,7 @@ use matriarch_postgres::{Paths, PostgresSession, controldata, fitness, run_block
 use super::compare::{self, Comparison};
 use super::copies::{self, OwnFiles, PageCopy};
 use super::relation::relation_of;
-use super::{MAX_DAMAGED, PageId, PageRecord, Scan, ScanReason, update};
+use super::{MAX_DAMAGED, PageId, PageRecord, Scan, ScanReason, shared_damage, update};
 use crate::data_dir::kept_pages;
 use crate::jobs::JobContext;
 
@@ -37,6 +38,7 @@ const NAMED_FILES: usize = 3;
 /// Names in the list of retries.
 const VERIFY: &str = "verify its pages";
 const REPAIR: &str = "find a way to repair its damaged pages";
+const SHARED: &str = "find rows that its files have lost";
 const LAST_PAGES: &str = "find the pages that the source of its catch-up may have lost";
 const LAST_PAGES_WAY_OUT: &str = "compare their tables with a backup; then run matriarchctl quarantine purge";
 
@@ -55,6 +57,10 @@ pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
     let obstacle = context.pages.borrow().obstacle.clone();
     if context.retries.alarm(REPAIR, obstacle.clone(), "see the page \"Damaged pages\"") {
         tracing::error!("{}", obstacle.unwrap_or_default());
+    }
+    let shared = context.pages.borrow().shared_damage.clone();
+    if context.retries.alarm(SHARED, shared.clone(), shared_damage::WAY_OUT) {
+        tracing::error!("{}; {}", shared.unwrap_or_default(), shared_damage::WAY_OUT);
     }
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     if let Ok(entry) = run_blocking(move || Ok(kept_pages::last_copy(&quarantine))).await {
@@ -75,9 +81,12 @@ async fn verify(
 ) -> anyhow::Result<()> {
     let mut format = None;
     if let Some(session) = session {
+        if context.pages.borrow().scan.is_none() {
+            shared_damage::judge(context).await;
+        }
         if !begin_scan_if_due(context, &session).await? {
             update(context, |record| {
-                (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false)
+                (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false);
             });
             return Ok(());
         }
@@ -217,7 +226,12 @@ async fn continue_scan(
         let data_dir = data_dir.clone();
         scan.total = Some(run_blocking(move || page_scan::total_size(&data_dir)).await?);
     }
-    let (began, mut scanner, mut all) = (Moment::now(), Scanner::new(scan.next.clone()), Findings::default());
+    let cross_check = match &comparison {
+        Some(comparison) => CrossCheck::new(&comparison.own.control),
+        None => CrossCheck::new(&controldata::read_for_comparison(&context.settings.paths).await?),
+    };
+    let mut scanner = Scanner::new(scan.next.clone(), cross_check);
+    let (began, mut all) = (Moment::now(), Findings::default());
     while scanner.next.is_some()
         && Moment::now().since(began) < ROUND_TIME
         && all.invalid.is_empty()
@@ -230,6 +244,7 @@ async fn continue_scan(
         all.size += found.size;
         all.invalid.extend(found.invalid);
         all.empty.extend(found.empty);
+        shared_damage::note(context, found.contradictions);
         // A new copy has just been compared with its source.
         if let Some(comparison) = comparison.as_mut().filter(|_| scan.reason != ScanReason::NewCopy) {
             comparison.pages(context, found.runs, scan.reason == ScanReason::Schedule).await;
@@ -255,6 +270,10 @@ async fn continue_scan(
     }
     add_damaged(context, damaged).await;
     let is_hopeless = context.pages.borrow().damaged.len() >= MAX_DAMAGED;
+    // `matriarchctl verify` waits for the end of the scan. Statements may wait for that of another one.
+    if scanner.next.is_none() && scan.reason == ScanReason::Operator {
+        shared_damage::judge(context).await;
+    }
     update(context, |record| {
         record.scan = Some(Scan { next: scanner.next.clone().unwrap_or_default(), ..scan });
     });
@@ -377,7 +396,7 @@ async fn look_for_copies(
     let record = context.pages.borrow().clone();
     if record.damaged.is_empty() {
         update(context, |record| {
-            (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false)
+            (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false);
         });
         return Ok(());
     }

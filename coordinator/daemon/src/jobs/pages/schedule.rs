@@ -118,6 +118,11 @@ impl Gate {
         is_new
     }
 
+    /// True if the cluster had a leader, and has none in this situation.
+    pub(super) fn loses_leader(&self, now: Option<Situation>) -> bool {
+        self.situation.is_some_and(|before| before.has_leader) && now.is_some_and(|now| !now.has_leader)
+    }
+
     /// True while statements and the election wait. `is_scanning` is true during the first scan of a small directory.
     pub(super) fn is_closed(&mut self, schedule: &ComparisonSchedule, is_scanning: bool) -> bool {
         if !schedule.is_awaited && !is_scanning {

@@ -190,7 +190,7 @@ pub(super) async fn old_pages(
 pub(super) fn wrong_maps(data_dir: &Path, runs: &[PageRun], redo: Lsn) -> Vec<Suspect> {
     let search = |run: &PageRun| {
         let first = RelationFile::parse(&run.first.file)?.first_page + run.first.block;
-        let file = format!("{}_vm", run.first.file.rsplit_once('/').map(without_segment)?);
+        let file = run.first.visibility_map(first).file;
         let mut map: Option<(u32, Vec<u8>)> = None;
         for (table_page, state) in (first..).zip(&run.states) {
             if !matches!(state, PageState::Valid(own) if !own.is_all_visible && own.lsn < redo.0) {
@@ -208,8 +208,4 @@ pub(super) fn wrong_maps(data_dir: &Path, runs: &[PageRun], redo: Lsn) -> Vec<Su
         None
     };
     runs.iter().filter_map(search).collect()
-}
-
-fn without_segment((directory, name): (&str, &str)) -> String {
-    format!("{directory}/{}", name.split_once('.').map_or(name, |(node, _)| node))
 }
