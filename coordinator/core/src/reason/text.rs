@@ -145,7 +145,7 @@ impl fmt::Display for Reason {
             Self::HandOverCheckpoint => f.write_str("manual failover: writing a checkpoint first, while clients are served"),
             Self::StaleFailover(why) => write!(f, "clearing the failover key: {why}"),
             Self::UnfitHandOver(cause) => write!(f, "this member is unfit ({cause}): handing over to a fit one"),
-            Self::PassOnWal(name) => write!(f, "this member sorts text differently, and has the most WAL: holding the lease as a standby until {name} has that WAL"),
+            Self::PassOnWal(name) => write!(f, "this member must not be promoted, and has the most WAL: holding the lease as a standby until {name} has that WAL"),
             Self::DiskFullHandOver => f.write_str("Postgres is out of disk space: handing over to a member with free space"),
             Self::DiskFull { obstacles } => write!(
                 f,

@@ -45,7 +45,7 @@ pub async fn verify(access: &ClusterAccess, members: &MembersArgs) -> anyhow::Re
             failed.push(name);
         }
     }
-    ensure!(failed.is_empty(), "not all pages are known to be good on {}", failed.join(", "));
+    ensure!(failed.is_empty(), "damage was found, or the verification has failed, on {}", failed.join(", "));
     Ok(())
 }
 
