@@ -60,7 +60,7 @@ pub struct Blockers {
     pub may_read_archive: bool,
     /// Replay waits for sessions, in a recovery conflict.
     pub has_blocking_readers: bool,
-    /// Logins fail at a damaged page of the catalogs.
+    /// Logins or the status query fail at a damaged page of the catalogs.
     #[serde(default)]
     pub has_damaged_catalog: bool,
     /// How many recoveries in a row have failed, for a cause that may be in the files.

@@ -41,7 +41,10 @@ pub async fn checksum_failure(session: &PostgresSession, since: u64) -> Result<O
         "SELECT coalesce(datname, 'the shared catalogs') FROM pg_catalog.pg_stat_database \
          WHERE checksum_last_failure > pg_catalog.to_timestamp({since}) ORDER BY 1"
     );
-    let databases = rows(session, &sql).await?;
+    let databases = match rows(session, &sql).await {
+        Err(error) if error.is_damage() => return Ok(Some("its catalogs have a damaged page".to_owned())),
+        databases => databases?,
+    };
     Ok(databases.first().map(|[database]| format!("a damaged page in {database} has failed its checksum")))
 }
 

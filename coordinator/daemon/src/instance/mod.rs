@@ -75,7 +75,7 @@ struct ServerHealth {
     silent_since: Option<Moment>,
     /// Why the server refuses our login.
     locked_out: Option<String>,
-    /// True if the last login has met a damaged page of the catalogs.
+    /// True if the last login or status query has met a damaged page of the catalogs.
     has_damaged_catalog: bool,
     /// The postmaster was stopped by a signal (SIGSTOP).
     frozen: bool,
@@ -413,7 +413,7 @@ impl Instance {
         self.upstream.clone()
     }
 
-    /// Returns true if logins fail at a damaged page.
+    /// Returns true if logins or the status query fail at a damaged page.
     pub fn has_damaged_catalog(&self) -> bool {
         self.health.has_damaged_catalog
     }

@@ -36,7 +36,9 @@ impl Instance {
         for is_last_try in [false, true] {
             let now = Moment::now();
             let Some(session) = self.connect(settings, now).await else { return };
-            match session.status().await {
+            let status = session.status().await;
+            self.health.has_damaged_catalog = status.as_ref().is_err_and(QueryError::is_damage);
+            match status {
                 Ok(server_status) => return self.store_status(settings, server_status, now).await,
                 Err(error) if !is_last_try && error.is_end() => self.session = None,
                 Err(error) if error.refused_login().is_some() => {

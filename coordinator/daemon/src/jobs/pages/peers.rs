@@ -8,6 +8,7 @@ use matriarch_dcs::{ClusterView, Lsn, Member, Moment, Timeline};
 use matriarch_postgres::base_backup::applied_position;
 use matriarch_postgres::controldata::{self, ControlFile};
 use matriarch_postgres::data_files::FileFormat;
+use matriarch_postgres::query::QueryError;
 use matriarch_postgres::{ConnectTarget, PostgresSession};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -24,7 +25,7 @@ const REPLAY_POLL: Duration = Duration::from_millis(20);
 /// The local server.
 #[derive(Debug)]
 pub(super) struct OwnServer {
-    /// `None` if it refuses logins, which damage can cause.
+    /// `None` if it refuses logins or queries, which damage can cause.
     pub session: Option<PostgresSession>,
     /// The files have each change before its REDO location.
     pub control: ControlFile,
@@ -36,8 +37,12 @@ impl OwnServer {
     pub(super) async fn open(context: &JobContext) -> anyhow::Result<Self> {
         let session = copies::open(context.settings.local()).await.ok();
         let control = controldata::read_for_comparison(&context.settings.paths).await?;
-        let position = position(session.as_ref(), &control).await?;
-        Ok(Self { session, control, position })
+        match position(session.as_ref(), &control).await {
+            Err(error) if error.downcast_ref().and_then(QueryError::server_error).is_some() => {
+                Ok(Self { session: None, position: control.redo, control })
+            }
+            position => Ok(Self { session, control, position: position? }),
+        }
     }
 
     /// Reads the state again. A standby raises its minimum recovery point before it shortens or removes a file.

@@ -11,6 +11,7 @@ use matriarch_page::PageState;
 use matriarch_postgres::contradictions::CrossCheck;
 use matriarch_postgres::data_files::FileFormat;
 use matriarch_postgres::page_scan::{self, Findings, Scanner};
+use matriarch_postgres::query::QueryError;
 use matriarch_postgres::{Paths, PostgresSession, controldata, fitness, run_blocking};
 
 use super::compare::{self, Comparison};
@@ -79,18 +80,27 @@ async fn verify(
     session: Option<Arc<PostgresSession>>,
     backups: &BackupCatalog,
 ) -> anyhow::Result<()> {
-    let mut format = None;
+    let (mut format, mut refusal) = (None, None);
     if let Some(session) = session {
         if context.pages.borrow().scan.is_none() {
             shared_damage::judge(context).await;
         }
-        if !begin_scan_if_due(context, &session).await? {
-            update(context, |record| {
-                (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false);
-            });
-            return Ok(());
+        let read = async {
+            let has_work = begin_scan_if_due(context, &session).await?;
+            Ok::<_, QueryError>(if has_work { Some(FileFormat::read(&session).await?) } else { None })
+        };
+        match read.await {
+            Ok(None) => {
+                update(context, |record| {
+                    (record.obstacle, record.has_copy) = (obstacle_to_catch_up(context, record), false);
+                });
+                return Ok(());
+            }
+            Ok(own) => format = own,
+            // Damaged catalogs can admit a session and refuse its queries. Another member has the same format.
+            Err(error) if error.server_error().is_some() => refusal = Some(error),
+            Err(error) => return Err(error.into()),
         }
-        format = Some(FileFormat::read(&session).await?);
     }
     let schedule = context.pages.borrow().comparison.clone();
     let mut comparison = match schedule.is_due() || !schedule.has_failed() {
@@ -103,7 +113,7 @@ async fn verify(
     let of_peer = comparison.as_ref().and_then(|it| it.peers.first()).map(|peer| peer.format);
     let Some(FileFormat { has_checksums, is_known, .. }) = format.or(of_peer) else {
         update(context, |record| record.comparison.postpone());
-        return Ok(());
+        return refusal.map_or(Ok(()), |error| Err(error.into()));
     };
     let limit = match (is_known, has_checksums) {
         (false, _) => Some("its pages are encrypted or have an unusual size, so they are not verified"),
@@ -149,7 +159,7 @@ fn obstacle_to_repair(context: &JobContext, record: &PageRecord) -> Option<Strin
 }
 
 /// Returns true if there is work: a comparison, a scan, or damaged pages.
-async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> anyhow::Result<bool> {
+async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> Result<bool, QueryError> {
     let since = context.pages.borrow().explained_until;
     let failure = fitness::checksum_failure(session, since).await?;
     let interval = context.settings.postgres.matriarch.verify_interval.as_secs();
