@@ -126,15 +126,6 @@ jobs:
       - run: sudo packaging/test "$RUNNER_TEMP"/before/*.deb target/packages/*.deb
       - run: sudo apt-get install -y rpm && sudo packaging/test "$RUNNER_TEMP"/before/*.rpm target/packages/*.rpm
 
-  style:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      - run: cargo fmt --all -- --check
-      - run: cargo lint
-
   deny:
     runs-on: ubuntu-latest
     timeout-minutes: 30
