@@ -21,6 +21,7 @@ mod node;
 mod pgbouncer;
 mod recorder;
 mod rest;
+mod service;
 mod settings;
 mod settings_file;
 mod startup;

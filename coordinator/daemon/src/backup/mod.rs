@@ -54,6 +54,7 @@ use self::tool::BackupTool;
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::ReleasedCopy;
 use crate::log::retries::Retries;
+use crate::service::Service;
 use crate::settings::Settings;
 
 /// Time between two checks of the schedule.
@@ -76,7 +77,7 @@ type SharedBackups = watch::Sender<Arc<BackupCatalog>>;
 #[derive(Debug)]
 pub struct BackupWorker {
     /// The running task. Its result is the time until the next check of the schedule.
-    working: JoinSet<Duration>,
+    working: JoinSet<Option<Duration>>,
     requested: Option<BackupWork>,
     /// True if an operator has asked for the running work.
     is_requested: bool,
@@ -311,7 +312,7 @@ impl BackupWorker {
             tokio::select! {
                 Ok(()) = self.changes.changed() => return false,
                 Some(ended) = self.working.join_next() => {
-                    let pause = ended.unwrap_or(SCHEDULE_INTERVAL);
+                    let pause = ended.ok().flatten().unwrap_or(SCHEDULE_INTERVAL);
                     self.due = self.due.min(Moment::now() + pause);
                 }
                 () = tokio::time::sleep(Moment::now().until(self.due)), if self.working.is_empty() => return true,
@@ -340,11 +341,13 @@ impl BackupWorker {
                 }
             });
             self.archive_state = Default::default();
-            self.working.spawn(run_as_replica(context, backup, retries, changed));
+            self.working.spawn(
+                Service::Backups.pass(retries.clone(), run_as_replica(context, backup, retries, changed)),
+            );
             return;
         };
         let (state, knowledge) = (self.state.clone(), self.archive_state.clone());
-        self.working.spawn(async move {
+        self.working.spawn(Service::Backups.pass(retries.clone(), async move {
             clean_up(&context.settings, &retries).await;
             let (context, backup, retries) = (&context, &backup, &retries);
             let work = |is_second, archive_state| {
@@ -365,7 +368,7 @@ impl BackupWorker {
                     Duration::ZERO
                 }
             }
-        });
+        }));
     }
 }
 

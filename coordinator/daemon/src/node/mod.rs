@@ -27,6 +27,7 @@ pub(crate) mod remote_fencing;
 pub(crate) mod replication_slots;
 pub(crate) mod requests;
 pub(crate) mod restarts;
+mod side_work;
 pub(crate) mod smoke_test;
 mod stall;
 pub(crate) mod statistics;
@@ -54,7 +55,6 @@ use crate::background::{Background, BackgroundInput};
 use crate::backup::BackupWorker;
 use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::jobs::{JobEffect, JobRunner};
-use crate::kubernetes::Router;
 use crate::lease::LeaseHandle;
 use crate::log;
 use crate::log::retries::Retries;
@@ -187,8 +187,6 @@ impl Node {
         );
         background.spawn(checks);
         background.spawn(matriarch_postgres::tablespaces::keep_marking(settings.paths.clone()));
-        let events = publisher.events.clone();
-        background.spawn(events.run(parts.store.watched.clone(), settings.paths.clone(), retries.clone()));
         let hint_bits = matriarch_postgres::hint_bits::watch(settings.paths.clone());
         background.spawn(async {
             hint_bits.await;
@@ -210,20 +208,9 @@ impl Node {
             retries: retries.clone(),
             refresh: Arc::clone(&parts.refresh),
         };
-        if let Some(set) = settings.node.matriarch.statefulset.clone() {
-            let (me, status) = (settings.node.name.clone(), publisher.status.subscribe());
-            let (watched, dcs) = (shared.watched.clone(), shared.dcs.clone());
-            background.spawn(crate::kubernetes::secrets::keep_current(shared.clone(), set.clone()));
-            background.spawn(Router { set, me, status, watched, dcs, retries: retries.clone() }.run());
-        }
         let warmer = Warmer::new(shared.clone());
-        background.spawn(shared.clone().monitor());
-        background.spawn(pgbouncers.clone().run(shared.clone()));
-        background.spawn(warmer.clone().run());
-        background.spawn(crate::declared::keep_applying(shared.clone()));
-        background.spawn(crate::keyring::password_dir::keep_applying(shared.clone()));
         let trial = ConfigTrial { source: Arc::new(config.source.without_server()) };
-        background.spawn(crate::settings_file::keep_applying(shared.clone(), trial));
+        side_work::start(&mut background, &shared, &pgbouncers, &warmer, trial);
         Self {
             former_cluster: former_cluster::FormerCluster::load(settings),
             postgres: LocalPostgres::new(&settings.paths, parts.is_new),

@@ -33,6 +33,7 @@ pub use self::schedule::Situation;
 use self::schedule::{ComparisonSchedule, Gate};
 use crate::jobs::JobContext;
 use crate::lease::reads::MetErrors;
+use crate::service::Service;
 
 /// The file beside the data directory that has the [`PageRecord`].
 const FILE: &str = ".pages";
@@ -255,7 +256,7 @@ pub async fn save(paths: &Paths, record: &SharedPages) {
 pub struct PageVerifier {
     record: SharedPages,
     changes: watch::Receiver<PageRecord>,
-    round: JoinSet<()>,
+    round: JoinSet<Option<()>>,
     due: Moment,
     gate: Gate,
     /// True while statements and the election wait for the first check.
@@ -352,7 +353,9 @@ impl PageVerifier {
     /// Begins a round. `backups` has the backups, if this member knows them.
     pub fn begin(&mut self, context: JobContext, backups: Arc<matriarch_api::backups::BackupCatalog>) {
         self.due = Moment::now() + INTERVAL;
-        self.round.spawn(async move { round::run(context, &backups).await });
+        let retries = context.retries.clone();
+        self.round
+            .spawn(Service::PageChecks.pass(retries, async move { round::run(context, &backups).await }));
     }
 
     /// Ends the round, because the server stops or its files change. The next one begins with the next server.
