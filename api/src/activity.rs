@@ -16,6 +16,9 @@ pub const SYNC_REP: &str = "SyncRep";
 pub struct Activity {
     /// The sessions of clients and of autovacuum. The oldest transaction is first.
     pub sessions: Vec<Session>,
+    /// The processes at the heads of the queues for locks. That of the longest queue is first.
+    #[serde(default)]
+    pub blockers: Vec<i32>,
     /// max_connections, without the reserved connections and that of the daemon.
     pub connections_max: u64,
     /// The statements with the highest mean time, from pg_stat_statements.
@@ -97,6 +100,15 @@ pub struct SessionSummary {
     pub waits: Option<String>,
     /// True from when these waits have let no write transaction end, until they are over.
     pub is_stalled: bool,
+}
+
+/// The clients that wait in PgBouncer for a connection to Postgres.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PoolWaits {
+    /// Their number.
+    pub clients: u64,
+    /// The longest wait, in seconds.
+    pub longest: u64,
 }
 
 impl Session {

@@ -31,6 +31,7 @@ mod private_key;
 mod promotion;
 mod proxies;
 pub mod recording;
+pub mod replay_lag;
 mod response;
 mod router;
 pub mod routes;

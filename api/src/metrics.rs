@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 
 use matriarch_dcs::{ClusterView, Moment, PostgresRole, PostgresState, ReplicationState};
 
-use crate::activity::SessionSummary;
+use crate::activity::{PoolWaits, SessionSummary};
 use crate::backups::BackupCatalog;
 use crate::health;
+use crate::replay_lag::ReplayLag;
 use crate::statistics::Statistics;
 use crate::status::{NodeStatus, WalPosition};
-use crate::wall_clock;
 use crate::{MATRIARCH_VERSION, PATRONI_VERSION};
 
 /// The values of `patroni_postgres_state`, as in Patroni's comment line.
@@ -36,6 +36,7 @@ pub fn page(status: &NodeStatus, view: Option<&ClusterView>, requests: u64, now:
     warmth(&mut page, status);
     statistics(&mut page, &status.postgres.statistics);
     sessions(&mut page, &status.postgres.sessions);
+    pool(&mut page, status.postgres.pool_waits);
     backups(&mut page, &status.backups);
     page.text
 }
@@ -255,23 +256,12 @@ fn own(page: &mut MetricsPage, status: &NodeStatus, requests: u64, now: Moment) 
     fencer(page, status);
 }
 
-/// Returns how far a standby is behind its upstream server, in bytes and seconds. The time is 0 if it
-/// has replayed everything, because an idle leader sends no new commits.
-pub(crate) fn replay_lag(status: &NodeStatus) -> Option<(u64, f64)> {
-    let position = status.postgres.server.as_ref().map(|server| &server.position);
-    let Some(WalPosition::Standby { replayed, replayed_at, upstream, .. }) = position else { return None };
-    // A standby that does not stream hears no position from its upstream server. The store has one.
-    let bytes = upstream.or(status.store.optime).unwrap_or_default().ahead_of(replayed.unwrap_or_default());
-    let committed = replayed_at.as_ref().map(|(_, at)| wall_clock::epoch(wall_clock::now()) - at);
-    Some((bytes, committed.filter(|_| bytes > 0).unwrap_or_default().max(0.0)))
-}
-
 fn lag(page: &mut MetricsPage, status: &NodeStatus) {
-    let Some((bytes, seconds)) = replay_lag(status) else { return };
+    let Some(ReplayLag { bytes, seconds }) = ReplayLag::of(status) else { return };
     page.gauge("matriarch_replication_lag_bytes", "WAL that this standby has not replayed yet.", bytes);
     page.gauge(
         "matriarch_replication_lag_seconds",
-        "Age of the last replayed commit, 0 if all WAL is replayed.",
+        "Age of the last replayed commit, at most the time for which this standby has been behind.",
         format!("{seconds:?}"),
     );
 }
@@ -299,6 +289,15 @@ fn sessions(page: &mut MetricsPage, sessions: &SessionSummary) {
     );
 }
 
+fn pool(page: &mut MetricsPage, waits: PoolWaits) {
+    page.gauge(
+        "matriarch_pool_waiting_clients",
+        "Clients that wait in the pool of this member.",
+        waits.clients,
+    );
+    page.gauge("matriarch_pool_longest_wait_seconds", "The longest of these waits.", waits.longest);
+}
+
 fn warmth(page: &mut MetricsPage, status: &NodeStatus) {
     let Some(warmth) = status.postgres.warmth else { return };
     page.gauge(
@@ -321,6 +320,11 @@ fn statistics(page: &mut MetricsPage, stats: &Statistics) {
             "matriarch_transaction_id_age",
             "The age of the oldest unfrozen transaction ID.",
             stats.xid_age,
+        );
+        page.gauge(
+            "matriarch_freeze_age_ratio",
+            "The age of the oldest transaction ID or multixact, divided by that at which autovacuum freezes it.",
+            format!("{:.3}", stats.freeze_ratio),
         );
         page.gauge("matriarch_connections", "Client connections in use.", stats.connections);
         page.gauge(

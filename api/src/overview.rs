@@ -14,16 +14,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
+use crate::activity::{NOTABLE, PoolWaits};
 use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
 use crate::member_list::MemberList;
+use crate::replay_lag::ReplayLag;
 use crate::sites::{SiteLayout, SiteReport};
 use crate::statistics::{self, Sample};
 use crate::status::{NodeStatus, Retrying, WalPosition};
 use crate::verdict::Verdict;
-use crate::{documents, health, metrics, wall_clock};
+use crate::{documents, health, wall_clock};
 
 /// The other members are asked at most once in this time, however many pages are open.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -118,6 +120,8 @@ pub struct MemberReport {
     pub logical_slots: Vec<String>,
     /// The last backups; null if this member does not lead, or backups are off.
     pub backups: Option<BackupCatalog>,
+    /// The labels of the backups in which a verification has found damage.
+    pub damaged_backups: Vec<String>,
     /// What the clients wait for, if it has stopped all writes; otherwise empty.
     pub stall: String,
     /// Each HAProxy that checks it, and each PgBouncer that it controls.
@@ -165,6 +169,12 @@ impl MemberReport {
             inactive_slots: stats.inactive_slots.clone(),
             logical_slots: status.replication.logical_slots.clone().unwrap_or_default(),
             backups,
+            damaged_backups: catalog
+                .backups
+                .iter()
+                .filter(|it| catalog.is_damaged(it))
+                .map(|it| it.label.clone())
+                .collect(),
             stall: sessions.waits.clone().filter(|_| sessions.is_stalled).unwrap_or_default(),
             proxies: status
                 .settings
@@ -212,7 +222,19 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
     if let Some(waits) = &status.postgres.sessions.waits {
         list.push(format!("On {name}, {waits}. See Troubleshooting: The application hangs."));
     }
-    if stats.xid_age > 150_000_000 {
+    if let PoolWaits { clients, longest: longest @ NOTABLE.. } = status.postgres.pool_waits {
+        list.push(format!(
+            "Clients wait in the pool of {name}: {clients}, for up to {longest} s. See Troubleshooting: Connections are \
+             exhausted."
+        ));
+    }
+    if stats.freeze_ratio > 1.5 {
+        list.push(format!(
+            "Autovacuum on {name} is overdue: a transaction ID or a multixact has {:.1} times the age at which it should \
+             be frozen. See Troubleshooting: The application hangs.",
+            stats.freeze_ratio
+        ));
+    } else if stats.xid_age > 1_000_000_000 {
         list.push(format!(
             "The oldest transaction ID on {name} is {} million transactions old. See Troubleshooting: The \
              application hangs.",
@@ -250,8 +272,7 @@ fn warnings(status: &NodeStatus) -> Vec<String> {
         list.push(format!(
             "The replay of WAL on {name} is paused. See Troubleshooting: A standby is lagging or down."
         ));
-    } else if metrics::replay_lag(status).is_some_and(|(bytes, seconds)| bytes > 100_000_000 || seconds > 5.0)
-    {
+    } else if ReplayLag::of(status).is_some_and(|lag| lag.bytes > 100_000_000 || lag.seconds > 5.0) {
         list.push(format!(
             "{name} is more than 5 s or 100 MB behind the leader. See Troubleshooting: A standby is lagging or down."
         ));

@@ -45,6 +45,8 @@ pub struct Statistics {
     pub approvals: u64,
     /// The age of the oldest unfrozen transaction ID in any database.
     pub xid_age: u64,
+    /// That age or the one of the oldest multixact, divided by the age at which autovacuum begins to freeze.
+    pub freeze_ratio: f64,
     /// Committed transactions since the last reset, also read-only ones.
     pub commits: u64,
     /// The readings of the last hour, oldest first.

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::activity::SessionSummary;
+use crate::activity::{PoolWaits, SessionSummary};
 use crate::backups::BackupCatalog;
 use crate::statistics::Statistics;
 
@@ -79,6 +79,10 @@ pub struct PostgresStatus {
     pub statistics: Arc<Statistics>,
     /// What its clients wait for, a few seconds old.
     pub sessions: SessionSummary,
+    /// The clients that wait in the pool of this member, a second ago.
+    pub pool_waits: PoolWaits,
+    /// Since when this standby has been behind its upstream server without a break.
+    pub behind_since: Option<Moment>,
     /// How much of the leader's working set is in the cache. `None` unless it is a standby that keeps it.
     pub warmth: Option<Warmth>,
 }
@@ -268,6 +272,8 @@ impl NodeStatus {
                 foreign_senders: ForeignWalSenders::default(),
                 statistics: Arc::default(),
                 sessions: SessionSummary::default(),
+                pool_waits: PoolWaits::default(),
+                behind_since: None,
                 warmth: None,
             },
             lease: None,

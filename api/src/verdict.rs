@@ -132,6 +132,10 @@ fn writer(list: &MemberList) -> Result<String, String> {
         ));
     }
     match report {
+        _ if is_silent && list.pause => Err(format!(
+            "{name} is the leader, but it does not answer. No standby takes over, because the cluster is paused. \
+             {CANNOT_WRITE}"
+        )),
         _ if is_silent => Err(format!(
             "{name} is the leader, but it does not answer. If its host is gone, a standby takes over. {CANNOT_WRITE}"
         )),
@@ -286,6 +290,13 @@ mod tests {
         let verdict = judge(MemberReport { lacks_backups: true, ..report("n1") });
         assert_eq!(verdict.health, Health::Warning);
         assert_eq!(verdict.brief(), ["There are no backups, and WAL is not archived"]);
+    }
+
+    #[test]
+    fn a_pause_promises_no_failover() {
+        let mut list = MemberList { pause: true, ..cluster() };
+        list.add_answers(vec![report("n2")], vec!["n1".to_owned()]);
+        assert!(Verdict::of(&list).summary.contains("No standby takes over, because the cluster is paused"));
     }
 
     #[test]

@@ -260,7 +260,7 @@ tests:
   - name: Wraparound fires only beyond its limit.
     interval: 1m
     input_series:
-      - {series: 'matriarch_transaction_id_age{scope="a",name="n1"}', values: "20 160000000"}
+      - {series: 'matriarch_freeze_age_ratio{scope="a",name="n1"}', values: "1.05 1.6"}
     alert_rule_test:
       - {eval_time: 0m, alertname: Wraparound, exp_alerts: []}
       - eval_time: 1m
@@ -268,7 +268,7 @@ tests:
         exp_alerts:
           - exp_labels: {scope: a, name: n1, severity: warning}
             exp_annotations:
-              summary: "The oldest transaction ID on n1 (a) is older than 150 million"
+              summary: "Autovacuum on n1 (a) is overdue with old transaction IDs or multixacts"
               action: "Run: matriarchctl activity. End old transactions, and run VACUUM"
   - name: WraparoundSoon fires only beyond its limit.
     interval: 1m

@@ -274,13 +274,15 @@ function showPictures() {
 }
 
 // Each heading of the activity, with its lines.
-function activitySections({ sessions, statements, tables, xid_ages, notes }) {
+function activitySections({ sessions, blockers = [], statements, tables, xid_ages, notes }) {
   const line = one => `session ${one.pid} (${[one.user, one.database, one.application].filter(Boolean).join(", ")}), ${one.state} for ${one.state_seconds} s: ${one.query}`;
   const counts = new Map();
   for (const key of sessions.filter(one => one.is_client).map(one => `${one.user} ${one.application}`)) counts.set(key, (counts.get(key) ?? 0) + 1);
   const largest = pairs => pairs.sort((a, b) => b[1] - a[1]).map(pair => pair.join(": "));
+  const holder = pid => sessions.filter(one => one.pid === pid).map(line)[0] ?? (pid ? `process ${pid} of the server` : "a prepared transaction");
   return [
-    ["Locks", sessions.filter(one => one.blocked_by.length).map(one => `${one.blocked_by.join(", ")} blocks ${line(one)}`)],
+    ["Holds the locks", blockers.map(holder)],
+    ["Waits for a lock", sessions.filter(one => one.blocked_by.length).map(one => `${one.blocked_by.join(", ")} blocks ${line(one)}`)],
     ["Oldest transactions", sessions.filter(one => one.transaction_seconds != null).map(one => `${one.transaction_seconds} s old: ${line(one)}`)],
     ["Idle in transaction", sessions.filter(one => one.state.startsWith("idle in")).map(line)],
     ["Connections by user and application", largest([...counts])],
@@ -330,8 +332,10 @@ function slotRows(leader) {
 
 function showBackups(leader) {
   const known = leader?.backups;
-  const rows = (known?.backups ?? []).map(one => ({ Finished: time(one.stop), Kind: one.kind, Size: size(one.size) }));
-  const none = known ? `There is no backup yet${known.why_unread ? `: ${known.why_unread}` : ""}.` : "matriarch makes no backups of this cluster.";
+  const mark = one => leader.damaged_backups?.includes(one.label) ? ", DAMAGED" : one.has_errors ? ", with damaged pages" : "";
+  const rows = (known?.backups ?? []).map(one => ({ Finished: time(one.stop), Kind: one.kind + mark(one), Size: size(one.size) }));
+  const none = !known ? "matriarch makes no backups of this cluster." :
+    known.read_at == null ? `The repository cannot be read: ${known.why_unread ?? known.error}` : "There is no backup yet.";
   table("backup", rows.reverse(), leader ? none : "Only a leader that answers knows the backups.");
   const { verified, drill } = known ?? {};
   fill("backup-notes", [
@@ -404,7 +408,9 @@ function actions() {
   const own = cluster.members.find(member => member.name === here);
   if (own) {
     list.push({
-      name: `Restart PostgreSQL on ${here}`, method: "POST", path: "restart", body: {},
+      name: `Restart PostgreSQL on ${here}`, method: "POST", path: "restart",
+      // The member refuses if its role has changed while the dialog was open.
+      body: { role: { leader: "primary", standby_leader: "standby_leader" }[own.role] ?? "replica" },
       text: `PostgreSQL on ${here} (${ROLES[own.role] ?? own.role}) stops and starts again. All its connections end.`,
     });
   }

@@ -17,4 +17,5 @@ mod packages;
 mod schemas;
 mod status_page;
 mod users;
+mod warnings;
 mod wire;

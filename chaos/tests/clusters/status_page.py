@@ -113,7 +113,9 @@ with sync_playwright() as playwright:
     expect(page.locator("#history-rows")).to_contain_text(f"switchover from {second}: an operator asked for it")
     expect(summary).to_contain_text(f"{first} is the primary and takes writes. 2 of 2 standbys")
     ask("wait until all are healthy")
-    done(page, "Restart PostgreSQL", "All its connections end.")
+    with page.expect_request("**/restart") as restart:
+        done(page, "Restart PostgreSQL", "All its connections end.")
+    assert restart.value.post_data_json == {"role": "replica"}, "it must be refused once the standby leads"
     page.get_by_role("button", name="Pause").focus()
     ask("request an approval")
     # The page may read the requests only once a minute.

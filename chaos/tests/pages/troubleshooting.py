@@ -43,5 +43,8 @@ def run(machine):
     until("the failover", lambda: "failover from" in standby.run("matriarchctl history -f tsv"))
     until("a standby of the new leader", lambda: "1 of 2 standbys" in standby.run("matriarchctl list"))
     show(standby, symptoms.block("matriarchctl history"), repeat=True)
+    routine = "no action. I am"
+    assert routine in standby.run("journalctl -u matriarch -p info")
+    assert routine not in standby.run("journalctl -u matriarch -p warning")
     # The new leader can still report work on the archive.
     show(standby, symptoms.block("matriarchctl list", "lagging"), omit=r"^- (?!n\d is gone)", repeat=True)

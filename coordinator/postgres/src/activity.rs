@@ -42,7 +42,8 @@ pub async fn sessions(session: &PostgresSession, names: bool) -> Result<Activity
     let limit = "current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int - 1";
     let (sessions, connections_max) =
         read(session, &format!("json_build_array({}, {limit})", list(&rows))).await?;
-    Ok(Activity { sessions, connections_max, ..Activity::default() })
+    let found = Activity { sessions, connections_max, ..Activity::default() };
+    Ok(Activity { blockers: found.blockers().into_iter().map(|(pid, _)| pid).collect(), ..found })
 }
 
 /// Returns a number that grows when a write transaction ends.

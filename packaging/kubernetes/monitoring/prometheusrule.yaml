@@ -221,10 +221,10 @@ spec:
             summary: "A session on {{ $labels.name }} ({{ $labels.scope }}) has been idle in transaction for 5 minutes"
             action: "Run: matriarchctl activity"
         - alert: Wraparound
-          expr: matriarch_transaction_id_age > 150e6
+          expr: matriarch_freeze_age_ratio > 1.5
           labels: {severity: warning}
           annotations:
-            summary: "The oldest transaction ID on {{ $labels.name }} ({{ $labels.scope }}) is older than 150 million"
+            summary: "Autovacuum on {{ $labels.name }} ({{ $labels.scope }}) is overdue with old transaction IDs or multixacts"
             action: "Run: matriarchctl activity. End old transactions, and run VACUUM"
         - alert: WraparoundSoon
           expr: matriarch_transaction_id_age > 1e9

@@ -4,6 +4,7 @@
 //! A separate thread writes the lines, so that a full pipe or a slow disk cannot block the lease
 //! (F36). If the queue is full, lines are dropped and counted.
 
+mod journal;
 pub(crate) mod retries;
 
 use std::collections::BTreeMap;
@@ -69,7 +70,8 @@ pub fn start(log: &LogConfig) -> anyhow::Result<LogFlush> {
         None => writer(io::stderr())?,
     };
     let sink = LogSink(lines);
-    let lines = layer::layer().event_format(LineFormatter(log.clone())).with_writer(sink);
+    let format = LineFormatter { log: log.clone(), is_journal: log.dir.is_none() && journal::reads_stderr() };
+    let lines = layer::layer().event_format(format).with_writer(sink);
     tracing_subscriber::registry().with(filter).with(lines).init();
     let _ = FILTER.set(handle);
     Ok(flush)
@@ -253,7 +255,10 @@ fn append(path: &Path, mode: Option<u32>) -> io::Result<File> {
 }
 
 /// Formats log lines as the configuration says.
-struct LineFormatter(pub LogConfig);
+struct LineFormatter {
+    log: LogConfig,
+    is_journal: bool,
+}
 
 /// One event with the fields for its format.
 struct LogFields<'a> {
@@ -273,19 +278,19 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (Self(log), now, mut message) = (self, wall_clock::now(), String::new());
+        let (log, now, mut message) = (&self.log, wall_clock::now(), String::new());
         context.field_format().format_fields(Writer::new(&mut message), event)?;
         let time = log.dateformat.as_ref();
         let time =
             time.and_then(|date| strtime::format(date, &now.to_zoned_datetime(TimeZone::system())).ok());
         let time = time.unwrap_or_else(|| wall_clock::log_format(now));
         let record = LogFields { metadata: event.metadata(), message, time };
-        match (log.kind, &log.format) {
-            (LogType::Plain, LogFormat::Template(template)) => writeln!(writer, "{}", record.fill(template)),
+        let entry = match (log.kind, &log.format) {
+            (LogType::Plain, LogFormat::Template(template)) => record.fill(template),
             // A list of fields is meant for JSON. In plain text, spaces separate the fields.
             (LogType::Plain, LogFormat::Fields(fields)) => {
                 let texts: Vec<String> = fields.iter().map(|(field, _)| record.text(field)).collect();
-                writeln!(writer, "{}", texts.join(" "))
+                texts.join(" ")
             }
             (LogType::Json, format) => {
                 let fields = match format {
@@ -295,9 +300,11 @@ where
                 let text = fields.into_iter().map(|(field, name)| (name, record.value(&field)));
                 let fixed =
                     log.static_fields.iter().map(|(name, value)| (name.clone(), value.clone().into()));
-                writeln!(writer, "{}", Value::Object(text.chain(fixed).collect()))
+                Value::Object(text.chain(fixed).collect()).to_string()
             }
-        }
+        };
+        let entry = if self.is_journal { journal::with_priority(&entry, record.level().1) } else { entry };
+        writeln!(writer, "{entry}")
     }
 }
 
@@ -485,7 +492,7 @@ mod rotated_tests {
         let kept = CapturedLines::default();
         let writer = kept.clone();
         let layer = layer::layer()
-            .event_format(LineFormatter(log.clone()))
+            .event_format(LineFormatter { log: log.clone(), is_journal: false })
             .with_ansi(false)
             .with_writer(move || writer.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {

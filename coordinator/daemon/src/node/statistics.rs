@@ -19,6 +19,7 @@ use x509_cert::der::Decode as _;
 
 use crate::data_dir::approvals;
 use crate::jobs::JobContext;
+use crate::service::Service;
 
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const ROWS_INTERVAL: Duration = Duration::from_secs(600);
@@ -38,7 +39,11 @@ const SERVER: &str = "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat
      CASE WHEN NOT pg_catalog.pg_is_in_recovery() AND pg_catalog.current_setting('archive_mode') <> 'off' \
      THEN pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0') END, \
      pg_catalog.sum(xact_commit)::int8, (SELECT pg_catalog.max(pg_catalog.age(datfrozenxid)) FROM pg_catalog.pg_database), \
-     pg_catalog.current_setting('archive_command') \
+     pg_catalog.current_setting('archive_command'), \
+     (SELECT pg_catalog.max(GREATEST( \
+     pg_catalog.age(datfrozenxid) / pg_catalog.current_setting('autovacuum_freeze_max_age')::float8, \
+     pg_catalog.mxid_age(datminmxid) / pg_catalog.current_setting('autovacuum_multixact_freeze_max_age')::float8)) \
+     FROM pg_catalog.pg_database) \
      FROM pg_catalog.pg_stat_database";
 /// The WAL that each slot keeps, and if it has a reader.
 const SLOTS: &str = "SELECT slot_name, GREATEST(0, pg_catalog.pg_wal_lsn_diff( \
@@ -61,7 +66,7 @@ const ROWS: &str = "SELECT pg_catalog.sum(n_live_tup)::int8, pg_catalog.sum(n_de
 /// The last reading, and the one in progress.
 #[derive(Debug)]
 pub struct StatisticsReader {
-    reading: JoinSet<Statistics>,
+    reading: JoinSet<Option<Statistics>>,
     last: Arc<Statistics>,
     due: Moment,
     rows_due: Moment,
@@ -84,9 +89,8 @@ impl StatisticsReader {
     pub async fn due(&mut self) {
         loop {
             tokio::select! {
-                Some(read) = self.reading.join_next() => match read {
-                    Ok(read) => self.last = Arc::new(read),
-                    Err(error) => tracing::debug!("statistics were not read: {error}"),
+                Some(read) = self.reading.join_next() => if let Ok(Some(read)) = read {
+                    self.last = Arc::new(read);
                 },
                 () = tokio::time::sleep(Moment::now().until(self.due)) => return,
             }
@@ -105,8 +109,9 @@ impl StatisticsReader {
         if counts_rows {
             self.rows_due = now + ROWS_INTERVAL;
         }
-        self.reading
-            .spawn(async move { with_trend(read(&context, &last, counts_rows).await, &last, &context) });
+        let retries = context.retries.clone();
+        let work = async move { with_trend(read(&context, &last, counts_rows).await, &last, &context) };
+        self.reading.spawn(Service::Statistics.pass(retries, work));
     }
 }
 
@@ -258,6 +263,7 @@ async fn read_server(session: &PostgresSession, stats: &mut Statistics) -> Resul
         let keeps_nothing = row.get(9).and_then(Option::as_deref) == Some(matriarch_config::NO_ARCHIVE);
         stats.is_archiving = number(row.get(6)) > 0 && !keeps_nothing;
         (stats.commits, stats.xid_age) = (number(row.get(7)), number(row.get(8)));
+        stats.freeze_ratio = row.get(10).and_then(|text| text.as_ref()?.parse().ok()).unwrap_or_default();
         let segment = number(row.get(5)).max(1);
         let in_open_segment = if stats.is_archiving { number(row.get(6)) % segment } else { 0 };
         stats.unarchived_bytes = stats.unarchived.saturating_mul(segment) + in_open_segment;

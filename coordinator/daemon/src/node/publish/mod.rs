@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::replay_lag;
 use matriarch_api::status::{
     FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresStatus, PublishedSettings,
     ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
@@ -59,7 +60,9 @@ impl Node {
     /// Publishes the result of this cycle.
     pub(crate) async fn publish(&mut self, obstacles: &BTreeMap<NodeName, Option<Obstacle>>) {
         let lease = self.lease.state.borrow().clone();
-        let status = self.build_status(&lease, obstacles);
+        let mut status = self.build_status(&lease, obstacles);
+        status.postgres.behind_since =
+            replay_lag::behind_since(&self.publisher.status.borrow(), &status, status.last_cycle);
         self.continue_smoke_test(status.postgres.writable && !self.config.settings.holds_writes);
         self.continue_keyring(status.postgres.writable);
         let paused = self.config.settings.cluster.pause && self.pause_is_published();
@@ -143,7 +146,7 @@ impl Node {
         let settings = self.published_settings(&view);
         let library_warning =
             server_status.as_ref().and_then(|(_, status)| self.library_warning(&status.library));
-        // Background tasks set `sessions` and `warmth`.
+        // Background tasks set `sessions`, `pool_waits` and `warmth`.
         let last = self.publisher.status.borrow().clone();
         let cluster = &self.config.settings.cluster;
         // Roles may be missing, and `post_bootstrap` has not finished.
@@ -189,6 +192,8 @@ impl Node {
                 foreign_senders: self.postgres.foreign_senders,
                 statistics: self.postgres.statistics.last(),
                 sessions: last.postgres.sessions.clone(),
+                pool_waits: last.postgres.pool_waits,
+                behind_since: None,
                 warmth: last.postgres.warmth,
             },
             lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),

@@ -12,6 +12,7 @@ mod patience;
 mod process;
 mod replicas;
 mod source;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -166,6 +167,7 @@ async fn keep_own(
         may_run |= pool.is_some();
         expected.send_replace(keeper.expected.take());
         keeper.report_limits(pool);
+        waits::publish(background, keeper.console.as_ref()).await;
         let obstacle = done.err().map(|error| {
             error.downcast().unwrap_or_else(|error| Obstacle {
                 cause: format!("{error:#}"),
@@ -492,7 +494,7 @@ impl PoolKeeper {
             return Ok(());
         }
         // A RELOAD can cancel the logins in progress, and clients then get errors
-        // (findings/pgbouncer-reload-with-tls.sh).
+        // (chaos/findings/pgbouncer-reload-with-tls.sh).
         let end = Moment::now() + LOGIN_TIMEOUT;
         loop {
             if console.is_paused(&pool.control).await? {
