@@ -32,19 +32,8 @@ const SOURCES: [&str; 8] = [
     "coordinator/daemon/src",
     "dcs/src",
 ];
-const FOLDERS: [&str; 11] = [
-    ".cargo",
-    ".ci",
-    ".github",
-    "api",
-    "chaos",
-    "config",
-    "coordinator",
-    "dcs",
-    "docs",
-    "findings",
-    "packaging",
-];
+const FOLDERS: [&str; 10] =
+    [".cargo", ".ci", ".github", "api", "chaos", "config", "coordinator", "dcs", "docs", "packaging"];
 /// Maximum number of lines of a file before its tests. Divide a file by subject before it reaches
 /// this.
 const FILE_LINES: usize = 600;

@@ -452,7 +452,7 @@ async fn records_round_trip(fixture: StoreFixture) {
     let session = dcs.open_session(TTL).await.unwrap();
     fixture.put_path(&format!("{}foo", fixture.keys.prefix()), "bar").await;
     fixture.put_path(&format!("{}2/leader", fixture.keys.base()), "stranger").await;
-    dcs.write_optime_leader(Lsn(5)).await.unwrap();
+    fixture.put(&RecordKey::OptimeLeader, "5").await;
     assert_eq!(dcs.load().await.unwrap().status.optime, Some(Lsn(5)));
     fixture.put(&RecordKey::Status, "123").await;
     assert_eq!(dcs.load().await.unwrap().status.optime, Some(Lsn(123)));

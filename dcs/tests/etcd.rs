@@ -113,7 +113,8 @@ async fn a_watch_survives_compaction_and_restart() {
     sees(&mut follower, 7).await;
 }
 
-/// etcd 3.5.30 sends no progress for a watch that begins after its revision (findings/etcd-idle-watch-progress.sh).
+/// etcd 3.5.30 sends no progress for a watch that begins after its revision
+/// (chaos/findings/etcd-idle-watch-progress.sh).
 #[tokio::test]
 async fn an_idle_watch_stays_open() {
     let (server, config) = one();

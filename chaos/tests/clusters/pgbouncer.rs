@@ -107,7 +107,8 @@ async fn switchovers_and_restarts_fail_no_statement() {
 }
 
 /// A pause would cancel this login, and PgBouncer would disconnect clients after the pause because of that
-/// (findings/pgbouncer-login-in-a-pause.sh). So the old primary must still serve the client that caused the login.
+/// (chaos/findings/pgbouncer-login-in-a-pause.sh). So the old primary must still serve the client that caused the
+/// login.
 #[tokio::test]
 async fn the_pause_waits_for_a_login_to_the_server() {
     let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
@@ -262,11 +263,11 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
     }
 }
 
-/// Without a pause, `RECONNECT` can disconnect clients (findings/pgbouncer-reconnect-during-login.sh). So new
+/// Without a pause, `RECONNECT` can disconnect clients (chaos/findings/pgbouncer-reconnect-during-login.sh). So new
 /// settings and a new daemon beside the same primary must leave PgBouncer's connections alone.
 #[tokio::test]
 async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
-    // With TLS, PgBouncer 1.18 renews them at each `RELOAD` (findings/pgbouncer-reload-with-tls.sh).
+    // With TLS, PgBouncer 1.18 renews them at each `RELOAD` (chaos/findings/pgbouncer-reload-with-tls.sh).
     let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "server_tls_sslmode = disable").await.unwrap();
     let leader = &cluster.nodes[0];

@@ -217,7 +217,8 @@ async fn a_standby_with_damaged_wal_votes_but_does_not_lead() {
     cluster.explain(until(TIMEOUT, "the end of the damage", is_cured).await).unwrap();
 }
 
-/// Adds empty segments, as a checkpoint does, until one is listed first (findings/pg_waldump-preallocated-segment.sh).
+/// Adds empty segments, as a checkpoint does, until one is listed first
+/// (chaos/findings/pg_waldump-preallocated-segment.sh).
 fn preallocate_segments(node: &ClusterNode) {
     let wal = node.data().join("pg_wal");
     for name in (0..256).map(|number| format!("0000000100000001{number:08X}")) {

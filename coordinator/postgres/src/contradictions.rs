@@ -1,7 +1,8 @@
 //! Finds rows that are lost according to the other files of the same server. That needs no other member, so it shows
 //! damage that all of them share.
 //!
-//! A buffer that is not written yet can look the same. A contradiction counts only if it is unchanged after a checkpoint.
+//! A buffer that is not written yet can look the same. A contradiction counts only if it is unchanged after a
+//! checkpoint.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Remembers until when a server ran without `wal_log_hints` and checksums, as one that is taken over does. `pg_rewind`
 //! checks only the present setting. It would keep hint bits of lost commits, which hide or show the wrong rows
-//! (`findings/pg_rewind-late-wal-log-hints.sh`).
+//! (`chaos/findings/pg_rewind-late-wal-log-hints.sh`).
 
 use std::time::Duration;
 use std::{fs, io};

@@ -1,9 +1,9 @@
 //! Keeps recycled WAL segments open during a promotion, so that Postgres deletes them quickly.
 //!
 //! Before a promoted server takes writes, it deletes nearly all segments that it had recycled for the old timeline,
-//! and syncs the directory after each (`RemoveNonParentXlogFiles`, `findings/postgres-promotion-deletes-wal.sh`). They
-//! can fill `max_wal_size`. The kernel frees the blocks and cached pages of an open file only when it is closed, which
-//! moves most of that work behind the failover.
+//! and syncs the directory after each (`RemoveNonParentXlogFiles`, `chaos/findings/postgres-promotion-deletes-wal.sh`).
+//! They can fill `max_wal_size`. The kernel frees the blocks and cached pages of an open file only when it is closed,
+//! which moves most of that work behind the failover.
 
 use std::fs;
 use std::io;

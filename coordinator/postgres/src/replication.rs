@@ -87,7 +87,7 @@ pub fn local_history(wal: &Path, timeline: Timeline) -> io::Result<Option<Vec<Ti
 
 /// Repairs the history file of a timeline that a recovery has begun. If the target was on an ancestor of
 /// `recovery_target_timeline`, Postgres also lists the switches after the target. `pg_rewind` then misses where two
-/// servers have diverged (findings/postgres-history-runs-backwards.sh). No other server may have the file yet.
+/// servers have diverged (chaos/findings/postgres-history-runs-backwards.sh). No other server may have the file yet.
 ///
 /// # Errors
 /// If the file cannot be read or written.
@@ -110,7 +110,7 @@ pub fn repair_history(wal: &Path, timeline: Timeline, mode: u32) -> io::Result<(
 /// newest timeline that began before this position, and has its segment in this WAL directory.
 ///
 /// Without a WAL receiver, SQL tells only the timeline in the control file. After a switchover, that one
-/// stays old until the standby writes a page or a restart point (findings/postgres-standby-old-timeline.sh).
+/// stays old until the standby writes a page or a restart point (chaos/findings/postgres-standby-old-timeline.sh).
 pub fn later_timeline(wal: &Path, position: Lsn, known: Timeline) -> io::Result<Option<Timeline>> {
     let mut newest = None;
     for segment in segments_after(wal, known)? {

@@ -1,6 +1,6 @@
 //! Keeps a server from starting without one of its tablespaces, as with a volume that is not mounted. Recovery would
 //! create the files again, with only the pages that the WAL has. The next vacuum and inserts would then overwrite the
-//! rows on the standbys (findings/postgres-empty-tablespace.sh).
+//! rows on the standbys (chaos/findings/postgres-empty-tablespace.sh).
 //!
 //! The same holds for a volume that was restored from a snapshot without the others. Postgres does not notice that, so
 //! the tablespaces of a running server get marks (docs/src/decisions/0161-tablespace-marks.md).

@@ -78,7 +78,7 @@ pub fn find(wal: &Path, replayed: Lsn) -> io::Result<Option<MissingSegment>> {
 
 /// Returns true if a standby on the timeline `own` has the history of `leader`, and of a timeline between them that is
 /// not part of it. If Postgres has chosen that one as its target, it accepts only its children until a restart
-/// (findings/postgres-standby-abandoned-timeline.sh).
+/// (chaos/findings/postgres-standby-abandoned-timeline.sh).
 ///
 /// # Errors
 /// If a history file cannot be read.

@@ -260,7 +260,7 @@ pub fn read_unwritten(errors: &str) -> Option<Lsn> {
 /// that of a segment, in bytes.
 ///
 /// The first segment is named, because otherwise `pg_waldump` takes that size from any file, and fails on one that
-/// Postgres has preallocated (findings/pg_waldump-preallocated-segment.sh).
+/// Postgres has preallocated (chaos/findings/pg_waldump-preallocated-segment.sh).
 pub(crate) fn waldump(
     paths: &Paths,
     option: &str,

@@ -28,7 +28,7 @@ use crate::records::{
 use crate::store::backend::Backend;
 use crate::store::retry::RetryDelays;
 use crate::store::{Committed, Condition, Store as _, StoreError, StoreSnapshot, Timeouts, Txn, Write};
-use crate::{Lsn, Member, Moment, Operation, SystemId, WatchedView, json};
+use crate::{Member, Moment, Operation, SystemId, WatchedView, json};
 
 /// The records of one cluster in its store. Clones share the connection.
 #[derive(Clone)]
@@ -226,14 +226,6 @@ impl Dcs {
     /// [`StoreError::Unknown`] if the result is unknown.
     pub async fn write_status(&self, status: &StatusRecord) -> Result<(), StoreError> {
         self.plain_put(&RecordKey::Status, json::status_text(status), 0).await
-    }
-
-    /// Writes the leader's position for Patroni before 2.1.0 (P048). No guard.
-    ///
-    /// # Errors
-    /// [`StoreError::Unknown`] if the result is unknown.
-    pub async fn write_optime_leader(&self, lsn: Lsn) -> Result<(), StoreError> {
-        self.plain_put(&RecordKey::OptimeLeader, lsn.0.to_string(), 0).await
     }
 
     /// Writes the timeline history. Guard: the leader key has this epoch, so that an old leader

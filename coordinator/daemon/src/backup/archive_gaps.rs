@@ -101,7 +101,7 @@ impl ArchivedSegments {
     }
 
     /// Returns the first missing or damaged segment after each backup. `pgbackrest verify` does not report
-    /// a missing one (findings/pgbackrest-verify-misses-gap.sh).
+    /// a missing one (chaos/findings/pgbackrest-verify-misses-gap.sh).
     pub(super) fn gaps(&self, present: &Ancestry, backups: &[BackupEntry]) -> Vec<ArchiveGap> {
         let name = |number: u64| segment_name(present, number, self.size);
         // Segments of timelines that the cluster has left do not count.

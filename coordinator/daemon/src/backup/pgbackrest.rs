@@ -523,7 +523,7 @@ fn ignored_settings(errors: &str) -> String {
 }
 
 /// Skips the warnings before the JSON. pgBackRest 2.60 prints those about its settings to the standard
-/// output (findings/pgbackrest-warning-in-json.sh).
+/// output (chaos/findings/pgbackrest-warning-in-json.sh).
 fn without_warnings(text: &str) -> &str {
     let warnings = text.split_inclusive('\n').take_while(|line| !line.starts_with(['[', '{']));
     text.get(warnings.map(str::len).sum()..).unwrap_or(text)

@@ -28,7 +28,7 @@ pub(super) struct VerifyReport {
 
 impl VerifyReport {
     /// Reads the output. Each of `backups` must be in it, because pgBackRest reports `status: ok` also if the
-    /// manifest or the folder of a backup is gone (findings/pgbackrest-verify-misses-gap.sh).
+    /// manifest or the folder of a backup is gone (chaos/findings/pgbackrest-verify-misses-gap.sh).
     pub(super) fn parse(output: &str, backups: &[BackupEntry]) -> Self {
         let lines: Vec<&str> = output.lines().map(str::trim).collect();
         let logged =

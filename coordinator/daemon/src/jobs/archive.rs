@@ -263,7 +263,7 @@ pub async fn archive_last_checkpoint(context: &JobContext) {
 /// Marks the WAL segments of a new base backup as archived, as Postgres does with the segments that a
 /// standby streams. The source archives them. `pg_basebackup` leaves the last one unmarked, so a promoted
 /// copy would send it again. An `archive_command` that replaces no file would then fail for ever
-/// (findings/pg_basebackup-segment-archived-twice.sh).
+/// (chaos/findings/pg_basebackup-segment-archived-twice.sh).
 ///
 /// # Errors
 /// Fails if `pg_wal` cannot be read or written.

@@ -290,7 +290,7 @@ async fn start_primary_from(
     let started =
         start(context, stopped, (StartRole::Primary, None), &conf, Some(epoch), wait, closed).await?;
     // The checkpointer has gone to sleep during the start, and ignores `archive_timeout` until something wakes it
-    // (findings/archive-timeout-after-a-start.sh).
+    // (chaos/findings/archive-timeout-after-a-start.sh).
     if let Ok(process::FoundProcesses::Running(postmaster)) = process::find(&settings.paths) {
         // It fails only if the postmaster has ended, and the main loop notices that.
         let _ = postmaster.signal(rustix::process::Signal::HUP);

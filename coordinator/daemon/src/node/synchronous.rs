@@ -20,9 +20,9 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the new value is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Writes a small WAL record, so that the standbys reply. Postgres releases waiting commits only after a reply, and
-/// an idle standby sends one every 10 s (findings/postgres-new-standby-commit-waits.sh). The row lock changes nothing.
-/// It makes the commit flush its WAL, which an empty transaction leaves to the WAL writer. The session does not wait
-/// for a standby.
+/// an idle standby sends one every 10 s (chaos/findings/postgres-new-standby-commit-waits.sh). The row lock changes
+/// nothing. It makes the commit flush its WAL, which an empty transaction leaves to the WAL writer. The session does
+/// not wait for a standby.
 const REQUEST_REPLIES: &str = "SELECT FROM pg_catalog.pg_am WHERE amname = 'btree' FOR KEY SHARE";
 
 fn receiver_state(receiver: &WalReceiverRow) -> WalReceiverState<'_> {

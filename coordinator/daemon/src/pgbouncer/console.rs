@@ -246,8 +246,8 @@ impl Console {
 
     /// Pauses all of a member's pool, after its databases were paused by name. A new client would otherwise make
     /// PgBouncer log in during the pause, and other clients would fail after it
-    /// (findings/pgbouncer-login-in-a-pause.sh). It does not wait for the transactions on replicas, so the connection
-    /// is closed.
+    /// (chaos/findings/pgbouncer-login-in-a-pause.sh). It does not wait for the transactions on replicas, so the
+    /// connection is closed.
     pub async fn pause_the_rest(self) {
         // The pause by name has reported a PgBouncer that fails.
         let _ = self.run_within("PAUSE", REST_TIMEOUT).await;
@@ -325,7 +325,7 @@ impl Console {
 
     /// Returns the databases of this cluster to which PgBouncer connects during their pause, because of
     /// `min_pool_size`. It counts that as a failed login, and disconnects clients after the pause
-    /// (findings/pgbouncer-login-in-a-pause.sh).
+    /// (chaos/findings/pgbouncer-login-in-a-pause.sh).
     pub async fn connecting_in_pause(&self, config: &PgBouncerConfig) -> Result<Vec<String>, ConsoleError> {
         if config.databases.is_empty() && self.is_all_paused().await?.is_some() {
             return Ok(Vec::new());

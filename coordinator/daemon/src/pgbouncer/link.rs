@@ -43,7 +43,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After a refused login PgBouncer waits this long, instead of `server_login_retry` (15 s). It is shorter
 /// than the fastest start of Postgres: if it has not passed at the `RESUME`, PgBouncer tries 0.3 s later
-/// (findings/pgbouncer-short-login-retry.sh).
+/// (chaos/findings/pgbouncer-short-login-retry.sh).
 const LOGIN_RETRY_SECONDS: &str = "0.01";
 
 /// One PgBouncer, and the commands that it has received.
@@ -439,7 +439,7 @@ impl PgBouncerLink {
     async fn resume(&mut self, console: &Console) -> Result<(), ConsoleError> {
         self.end_login_delay(console).await?;
         let mut refused = Vec::new();
-        // Without a pause, RECONNECT can disconnect clients (findings/pgbouncer-reconnect-during-login.sh).
+        // Without a pause, RECONNECT can disconnect clients (chaos/findings/pgbouncer-reconnect-during-login.sh).
         if !self.was_always_primary || console.is_paused(&self.config).await? {
             refused = console.run_each(for_each_database("RECONNECT", &self.config)).await?;
         }

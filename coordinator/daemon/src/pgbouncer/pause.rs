@@ -160,7 +160,8 @@ async fn wait_for_long_transactions(session: &PostgresSession) {
 }
 
 /// Returns when no PgBouncer logs in to the server, at the latest after [`LOGIN_TIMEOUT`]. A pause cancels a login.
-/// PgBouncer counts it as failed, and disconnects clients after the pause (findings/pgbouncer-login-in-a-pause.sh).
+/// PgBouncer counts it as failed, and disconnects clients after the pause
+/// (chaos/findings/pgbouncer-login-in-a-pause.sh).
 async fn wait_for_logins(ready: &[PreparedPause]) {
     let deadline = Moment::now() + LOGIN_TIMEOUT;
     let mut consoles: Vec<_> = ready.iter().map(|it| (&it.spare, &it.config)).collect();

@@ -160,7 +160,7 @@ async fn start(
 ) -> Result<WatchStream, ErrorClass> {
     let mut client = pool.client(endpoint).await?.watch_client();
     // Begin at a revision that exists. Otherwise etcd 3.5.30 answers no progress request until the next write
-    // (findings/etcd-idle-watch-progress.sh).
+    // (chaos/findings/etcd-idle-watch-progress.sh).
     let options = WatchOptions::new().with_prefix().with_start_revision((from.0 - 1).max(1));
     let mut stream = client.watch(prefix, Some(options)).await.map_err(|error| outcome(&error))?;
     let ended = || ErrorClass::Doubtful("the watch ended before it was created".to_owned());

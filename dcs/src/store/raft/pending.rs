@@ -93,7 +93,7 @@ impl PendingRequests {
     /// the leases that it renews.
     ///
     /// A repeated question gets a new ID too. With the same ID, the Raft library would take a late answer to an old
-    /// heartbeat as the confirmation of all questions since then (findings/raft-repeated-read-context.sh).
+    /// heartbeat as the confirmation of all questions since then (chaos/findings/raft-repeated-read-context.sh).
     pub fn question(&mut self, member: u64, start: u64, now: Moment) -> Option<Vec<u8>> {
         // All reads of the question have expired.
         self.in_flight.take_if(|(.., reads)| reads.is_empty());

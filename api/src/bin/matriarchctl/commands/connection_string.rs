@@ -183,7 +183,7 @@ impl ConnectionTarget<'_> {
             _ if !is_url => self.keyword_value(&settings),
             ClientDriver::Sqlalchemy | ClientDriver::Django => {
                 // Python reads only one host from a URL. SQLAlchemy splits `host=host:port` at each colon, also in an
-                // IPv6 address (findings/sqlalchemy-ipv6-hosts.sh).
+                // IPv6 address (chaos/findings/sqlalchemy-ipv6-hosts.sh).
                 let (hosts, ports): (Vec<_>, Vec<_>) =
                     self.hosts.iter().map(|(host, port)| (host.as_str(), port.to_string())).unzip();
                 let scheme = if driver == ClientDriver::Django { "postgresql" } else { "postgresql+psycopg" };

@@ -28,8 +28,9 @@ defaults
     timeout server 1h
     timeout check 2s
     default-server check inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions";
-/// HAProxy gives a TLS handshake only the time `inter` (findings/haproxy-tls-check-handshake.sh). With twenty checks in
-/// a row, a daemon may be slow for as long as `timeout check`, and an answer 503 still counts within milliseconds.
+/// HAProxy gives a TLS handshake only the time `inter` (chaos/findings/haproxy-tls-check-handshake.sh). With twenty
+/// checks in a row, a daemon may be slow for as long as `timeout check`, and an answer 503 still counts within
+/// milliseconds.
 const TLS_FALL: &str = "fall 20 fastinter 1ms";
 /// Timeout of the test whether a member answers health checks over HTTP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
