@@ -12,6 +12,7 @@ use matriarch_api::backups::{
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{Lsn, Timeline};
+use matriarch_postgres::hba_lockout::is_lockout_file;
 use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::run_blocking;
 use tokio::sync::watch;
@@ -517,8 +518,11 @@ async fn obstacle(context: &JobContext) -> anyhow::Result<Option<&'static str>> 
     );
     let sql = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('archive_mode')";
     let rows = match &context.session {
-        Some(session) => session.simple(sql).await.unwrap_or_default(),
-        None => Vec::new(),
+        // A server that is closed to clients is restarted soon.
+        Some(session) if !session.hba_file().is_some_and(is_lockout_file) => {
+            session.simple(sql).await.unwrap_or_default()
+        }
+        _ => Vec::new(),
     };
     Ok(match rows.first().map(Vec::as_slice) {
         Some([Some(in_recovery), Some(mode)]) if in_recovery == "f" => {

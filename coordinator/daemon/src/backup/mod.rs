@@ -490,6 +490,10 @@ fn report(work: &LeaderWork<'_>, done: anyhow::Result<Duration>) -> (Duration, O
     }
     let pause = match done {
         Ok(pause) => pause,
+        // Postgres was stopped meanwhile, so the next try need not fail.
+        Err(_) if work.context.session.as_ref().is_some_and(|session| !session.is_usable()) => {
+            RECONNECT_DELAY
+        }
         Err(_) if work.state.all.borrow().running.is_some() => RETRY_DELAY,
         Err(error) if error.is::<matriarch_postgres::query::QueryError>() => RECONNECT_DELAY,
         Err(_) => SCHEDULE_INTERVAL,
