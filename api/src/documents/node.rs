@@ -241,7 +241,7 @@ pub struct LeadershipLimitFields {
     /// Why this node may not lead.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub withheld: String,
-    /// Why it is unfit. `defect` is `collation`, `lost_data`, `sessions`, `library` or `damaged_page`.
+    /// Why it is unfit. `defect` is `collation`, `lost_data`, `sessions`, `library`, `damaged_page` or `unverified`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<std::collections::BTreeMap<String, String>>")]
     pub unfit: Option<matriarch_dcs::Unfit>,

@@ -12,7 +12,7 @@ use crate::cluster::sql::SqlSession;
 use crate::{Cluster, ClusterNode, until};
 
 /// How long the cluster gets for each step without a person.
-const TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 const READ_PAUSE: Duration = Duration::from_millis(300);
 
 /// Uses every kind of file. A lock and an update by a subtransaction make a multixact.

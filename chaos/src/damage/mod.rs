@@ -16,6 +16,7 @@ use serde_json::json;
 
 pub use self::cell::play;
 pub use self::files::{FileKind, Harm};
+use crate::cluster::sql::SqlSession;
 use crate::{Cluster, Spec};
 
 /// Which cells to play.
@@ -36,6 +37,9 @@ pub struct DamageArgs {
     /// How many clusters run at once.
     #[arg(long, default_value_t = 4)]
     clusters: usize,
+    /// Adds so many tables that a member does not count as small.
+    #[arg(long)]
+    large: bool,
     /// The directory with the programs of Postgres.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
@@ -86,6 +90,18 @@ pub fn spec() -> Spec {
     Spec::generated(3).dcs(&json!({"postgresql": {"parameters": {"max_prepared_transactions": 2}}}))
 }
 
+/// Adds more files than statements wait for after a reboot.
+///
+/// # Errors
+/// If the leader does not make them.
+pub async fn make_large(cluster: &Cluster) -> anyhow::Result<()> {
+    let (leader, _) = cluster.roles().await?;
+    let tables = "do $$ begin for n in 1..1100 loop
+        execute format('create table ballast_%s (a text primary key)', n); if n % 100 = 0 then commit; end if;
+        end loop; end $$";
+    SqlSession::open(leader.postgres, cell::TIMEOUT).await?.rows(tables, cell::TIMEOUT).await.map(drop)
+}
+
 /// Plays the cells, and prints a line for each. A cluster is used until a cell fails. The exit status is 1 then.
 ///
 /// # Errors
@@ -104,7 +120,14 @@ pub async fn run(asked: &DamageArgs) -> anyhow::Result<ExitCode> {
         while let Some((cell, seed)) = next() {
             let cluster = match kept.take() {
                 Some(cluster) => cluster,
-                None => Cluster::healthy(Spec { postgres: asked.postgres.clone(), ..spec() }).await?,
+                None => {
+                    let cluster =
+                        Cluster::healthy(Spec { postgres: asked.postgres.clone(), ..spec() }).await?;
+                    if asked.large {
+                        make_large(&cluster).await?;
+                    }
+                    cluster
+                }
             };
             let (began, played) = (Moment::now(), play(&cluster, cell, seed).await);
             let seconds = Moment::now().since(began).as_secs();

@@ -5,7 +5,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use matriarch_chaos::damage::{self, Cell, FileKind};
+use matriarch_chaos::damage::{self, Cell, FileKind, Harm, Role};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
@@ -214,8 +214,15 @@ async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
     let cluster = &Cluster::healthy(damage::spec()).await.unwrap();
     let mut cells = Cell::all(1);
     fastrand::Rng::with_seed(1).shuffle(&mut cells);
-    for kind in [FileKind::CommitLog, FileKind::Heap, FileKind::Catalog, FileKind::ControlFile] {
+    // Only a scan finds an empty page, and the statements of a large member do not wait for it.
+    cells.retain(|(cell, _)| {
+        cell.kind != FileKind::Heap || (cell.harm, cell.role) == (Harm::ZeroedBlock, Role::Leader)
+    });
+    for kind in [FileKind::CommitLog, FileKind::Catalog, FileKind::ControlFile, FileKind::Heap] {
         let (cell, seed) = *cells.iter().find(|(cell, _)| cell.kind == kind).unwrap();
+        if kind == FileKind::Heap {
+            damage::make_large(cluster).await.unwrap();
+        }
         cluster
             .explain(damage::play(cluster, cell, seed).await)
             .unwrap_or_else(|error| panic!("{cell}: {error:#}"));

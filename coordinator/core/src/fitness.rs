@@ -17,6 +17,8 @@ use crate::{peers, step_down};
 
 /// How long an unfit leader waits before it hands over. Its standbys may find the same defect meanwhile.
 const HANDOVER_DELAY: Duration = Duration::from_secs(5);
+/// How long statements wait for a check of the files. An unverified leader looks for a successor only meanwhile.
+pub const CHECK_WAIT: Duration = Duration::from_secs(15);
 /// Pause before a member is asked again if it has the WAL.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -99,12 +101,15 @@ pub fn pass_on_wal(seen: &Observation, memory: &Memory) -> Option<Decision> {
 
 /// Returns the defect for which this leader looks for a fit successor. One that was accepted stays.
 pub fn must_hand_over<'a>(seen: &'a Observation, memory: &Memory) -> Option<&'a Unfit> {
-    // Each write to a file that has lost rows could overwrite them on the standbys.
-    let is_due =
-        seen.now.since(memory.fitness.unfit_since?) >= HANDOVER_DELAY || seen.storage.disk.has_damaged_files;
+    let (own, since) = (seen.me.fitness.unfit()?, memory.fitness.unfit_since?);
+    let is_due = match own.defect {
+        Defect::Unverified => seen.now.since(memory.lease.held_since?.max(since)) < CHECK_WAIT,
+        // Each write to a file that has lost rows could overwrite them on the standbys.
+        _ => seen.now.since(since) >= HANDOVER_DELAY || seen.storage.disk.has_damaged_files,
+    };
     // An operation relies on its leader.
     let is_busy = seen.view().open_operation().is_some_and(|open| open.waits_until().is_none());
-    if is_due && !is_busy && !memory.fitness.is_accepted { seen.me.fitness.unfit() } else { None }
+    (is_due && !is_busy && !memory.fitness.is_accepted).then_some(own)
 }
 
 /// True if this standby is known to lack the defect of the leader. A delayed one may not have replayed its cause, and

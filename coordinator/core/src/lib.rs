@@ -55,6 +55,7 @@ pub use election::remote_fencing::fencer_permission;
 pub use election::silent_leader::is_replaceable;
 pub use failsafe::{may_have_promised, voter, wanted_voters};
 pub use failure::{Failure, is_rejoin};
+pub use fitness::CHECK_WAIT;
 pub use leader::last_wal::LAST_WAL_TIMEOUT;
 pub use leader::planned::{STANDSTILL, planned_obstacle};
 pub use leader::stall::disk_timeout;

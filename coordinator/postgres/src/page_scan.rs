@@ -2,7 +2,7 @@
 //! displaces nothing.
 
 use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::{fmt, io};
 
@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::contradictions::{Contradiction, CrossCheck};
+use crate::controldata::{self, DbState};
 use crate::data_files::{DataFile, Piece, list_local, without_temporary};
 use crate::tablespaces;
 
@@ -249,6 +250,27 @@ pub(crate) fn relation_files(data_dir: &Path, directory: &str) -> io::Result<Vec
         file.size > Some(0) && RelationFile::parse(&file.path).is_some_and(|it| it.fork != Fork::Init)
     });
     Ok(files)
+}
+
+/// True if the server was shut down cleanly, and no file that a scan reads has changed since. Blocking.
+///
+/// # Errors
+/// If a file cannot be examined.
+pub fn is_as_shut_down(data_dir: &Path) -> io::Result<bool> {
+    let changed = |file: &str| data_dir.join(file).metadata().map(|it| (it.ctime(), it.ctime_nsec()));
+    let state = controldata::head(data_dir).map(|head| head.state);
+    if !matches!(state, Some(DbState::ShutDown | DbState::ShutDownInRecovery)) {
+        return Ok(false);
+    }
+    let shutdown = changed("global/pg_control")?;
+    for directory in directories(data_dir)? {
+        for file in relation_files(data_dir, &directory)? {
+            if changed(&file.path)? > shutdown {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 /// Returns the bytes that a scan reads. Blocking.

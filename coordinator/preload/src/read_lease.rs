@@ -17,7 +17,8 @@ const WAIT_STEP: u64 = 100_000_000;
 const WAIT_LIMIT: u64 = 60_000_000_000;
 
 const CUT_OFF: &CStr = c"terminating connection because this server is cut off from its cluster, and may no longer be the primary";
-const LOST_DATA: &CStr = c"terminating connection because the files of this standby are damaged";
+const DISTRUSTED: &CStr =
+    c"terminating connection because the files of this standby are damaged, or not yet verified";
 const NO_DAEMON: &CStr =
     c"terminating connection because matriarch has not confirmed for 60 s that this server is the primary";
 
@@ -116,8 +117,8 @@ pub fn wait_for_lease() {
         if page.is_cut_off.load(SeqCst) != 0 {
             postgres::end_session(CUT_OFF);
         }
-        if page.has_lost_data.load(SeqCst) != 0 {
-            postgres::end_session(LOST_DATA);
+        if page.is_distrusted.load(SeqCst) != 0 {
+            postgres::end_session(DISTRUSTED);
         }
         if libc::boot_time() > arrived + WAIT_LIMIT {
             postgres::end_session(NO_DAEMON);

@@ -10,6 +10,8 @@ use crate::{ClusterView, UpgradeAction, UpgradePhase, Writers};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Defect {
+    /// Its pages may have changed while the server was down, and the scan has not ended.
+    Unverified,
     /// A page is damaged, or a query has met one with a wrong checksum.
     DamagedPage,
     /// The library of an extension in use is missing.
@@ -39,6 +41,7 @@ impl Defect {
     #[must_use]
     pub const fn way_out(self) -> &'static str {
         match self {
+            Self::Unverified => "wait until it has read them all",
             Self::DamagedPage => {
                 "check its disk; with matriarch.catch_up, the pages are replaced automatically"
             }

@@ -146,9 +146,15 @@ impl Node {
         let (instance, me) = (&self.postgres.instance, &self.config.settings.node.name);
         let (postmaster, has_session) = (instance.postmaster(), instance.session().is_some());
         let is_ready = has_session || instance.disk().last_result().is_some_and(|found| found.is_ready);
+        let is_primary = instance.known_status().is_some_and(|status| !status.in_recovery);
+        let has_fit_member = view.is_some_and(|view| {
+            let mut others = view.members.iter().filter(|(name, _)| *name != me).map(|(_, member)| member);
+            others.any(|member| member.is_running() && member.tags.may_lead() && member.unfit.is_none())
+        });
         let situation = postmaster.as_ref().filter(|_| is_ready).map(|postmaster| Situation {
             postmaster: postmaster.pid(),
-            is_primary: instance.known_status().is_some_and(|status| !status.in_recovery),
+            is_primary,
+            has_successor: is_primary && has_fit_member && !self.config.settings.cluster.pause,
             peers: view.map_or(0, |view| peers::running(view, me).count()),
             is_alone: view.is_some_and(|view| view.members.keys().all(|name| name == me)),
             has_leader: view.is_some_and(|view| view.leader.is_some()),

@@ -33,14 +33,16 @@ impl Node {
             }
         }
         // A leader goes on after a moment, because it may have no successor.
-        let has_lost_data = !seen.holds_lease()
+        let unfit = seen.me.fitness.unfit();
+        let is_distrusted = !seen.holds_lease()
             && !seen.is_primary()
-            && seen.me.fitness.unfit().is_some_and(|it| it.defect == Defect::LostData);
-        let is_held = has_lost_data || self.postgres.pages.holds_statements();
+            && (unfit.is_some_and(|it| it.defect == Defect::LostData)
+                || (self.postgres.pages.is_unverified() && seen.view().handicap(unfit).is_some()));
+        let is_held = is_distrusted || self.postgres.pages.holds_statements();
         reads.set_terms(Terms {
             is_needed,
             is_held,
-            has_lost_data,
+            is_distrusted,
             is_synchronous: read_lease::is_synchronous(seen),
             quorum,
         });

@@ -131,10 +131,13 @@ pub(super) async fn run(context: &JobContext, comparison: Option<&mut Comparison
                 "the files were compared with those of the other members in {} ms",
                 took.as_millis()
             );
-            match is_small {
-                true => record.scan_from_start(ScanReason::Start),
-                false if record.scan.is_none() => record.scan_from_start(ScanReason::Schedule),
-                false => {}
+            let may_scan = !context.settings.postgres.matriarch.verify_interval.is_zero();
+            let is_doubtful = std::mem::take(&mut record.was_disturbed) && may_scan;
+            record.is_unverified |= is_doubtful && !is_small;
+            if is_small || is_doubtful {
+                record.scan_from_start(ScanReason::Start);
+            } else if record.scan.is_none() {
+                record.scan_from_start(ScanReason::Schedule);
             }
         }
         record.comparison.finish(took, record.lost.is_some());

@@ -22,7 +22,7 @@ use matriarch_api::command::verify::PageVerification;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_dcs::{Defect, Moment, Unfit};
 use matriarch_postgres::contradictions::Contradiction;
-use matriarch_postgres::page_scan::PageId;
+use matriarch_postgres::page_scan::{self, PageId};
 use matriarch_postgres::{Paths, files, run_blocking};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -47,6 +47,7 @@ const MAX_REPAIRS: usize = 3;
 const REPAIR_MEMORY: u64 = 30 * 24 * 3600;
 /// How long statements wait after silent damage was found. By then a leader has handed over, and a standby has stopped.
 const HOLD_TIME: Duration = Duration::from_secs(10);
+const UNVERIFIED: &str = "its pages have not been verified since its crash";
 
 /// Why a scan runs, from the least to the most urgent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -55,7 +56,7 @@ pub enum ScanReason {
     Schedule,
     /// The data directory is a new copy.
     NewCopy,
-    /// The server was down without this daemon, and the directory is small. Statements wait for it.
+    /// The server was down without this daemon. Statements wait for it.
     Start,
     /// Postgres has counted a checksum failure, or the scan has found damage.
     ChecksumFailure,
@@ -94,6 +95,8 @@ pub struct PageRecord {
     scan: Option<Scan>,
     /// When the last scan ended, and the bytes that it has read.
     verified: Option<(u64, u64)>,
+    /// True from a crash of a large member until a scan has ended.
+    is_unverified: bool,
     /// The checksum failures before this time have been looked for, or were repaired.
     explained_until: u64,
     /// The damaged pages, sorted.
@@ -113,6 +116,9 @@ pub struct PageRecord {
     shared_damage: Option<String>,
     /// When pages or files were replaced.
     repairs: Vec<u64>,
+    /// True if this daemon has found the files otherwise than a clean shutdown leaves them.
+    #[serde(skip)]
+    was_disturbed: bool,
     #[serde(skip)]
     comparison: ComparisonSchedule,
     /// Until when statements wait, because they could read wrong rows.
@@ -270,7 +276,8 @@ impl PageVerifier {
     pub fn new(paths: &Paths) -> Self {
         let saved =
             std::fs::read(paths.beside(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        let (record, changes) = watch::channel(saved.unwrap_or_default());
+        let was_disturbed = !page_scan::is_as_shut_down(&paths.data_dir).unwrap_or(false);
+        let (record, changes) = watch::channel(PageRecord { was_disturbed, ..saved.unwrap_or_default() });
         Self {
             record,
             changes,
@@ -320,7 +327,10 @@ impl PageVerifier {
             if errors.bad_page && !std::mem::replace(&mut record.has_met_bad_page, true) {
                 self.due = Moment::default();
             }
-            let is_scanning = record.scan.as_ref().is_some_and(|scan| scan.reason == ScanReason::Start);
+            // The scan of a large member takes too long, so clients wait only for a handover.
+            let is_worth_waiting = !record.is_unverified || situation.is_some_and(|it| it.has_successor);
+            let is_scanning =
+                is_worth_waiting && record.scan.as_ref().is_some_and(|scan| scan.reason == ScanReason::Start);
             self.is_gate_closed =
                 self.gate.is_closed(&record.comparison, is_scanning && record.error.is_none());
             false
@@ -330,6 +340,11 @@ impl PageVerifier {
     /// True until files that may have changed unseen are checked.
     pub fn is_unchecked(&self) -> bool {
         self.is_gate_closed
+    }
+
+    /// True until the scan of a large member has ended after a crash.
+    pub fn is_unverified(&self) -> bool {
+        self.record.borrow().is_unverified
     }
 
     /// True while a statement could read wrong rows, and that will end soon.
@@ -405,7 +420,12 @@ impl PageVerifier {
             return Some(Unfit { defect: Defect::LostData, cause: cause.clone() });
         }
         let cause = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
-        Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone()? })
+        match cause {
+            Some(cause) => Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone() }),
+            None => record
+                .is_unverified
+                .then(|| Unfit { defect: Defect::Unverified, cause: UNVERIFIED.to_owned() }),
+        }
     }
 
     /// Returns true if a majority has outvoted its files, and a catch-up may replace them.

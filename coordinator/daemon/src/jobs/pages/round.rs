@@ -312,7 +312,11 @@ fn finish_scan(context: &JobContext) {
         }
         // A failure during the scan may be of a page that it had passed. Then the next round begins another one.
         record.explained_until = record.explained_until.max(scan.began);
-        record.suspicion.take().is_some() || scan.reason == ScanReason::Start
+        let was_unverified = std::mem::take(&mut record.is_unverified);
+        if was_unverified {
+            record.hold_statements();
+        }
+        record.suspicion.take().is_some() || scan.reason == ScanReason::Start || was_unverified
     });
 }
 

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use matriarch_core::CHECK_WAIT;
 use matriarch_dcs::Moment;
 
 /// How long a server that has just started waits for a member to compare with.
 const PEER_WAIT: Duration = Duration::from_secs(2);
-/// How long it waits for a comparison that has begun. Unknown is not damaged.
-const MAX_WAIT: Duration = Duration::from_secs(15);
 /// Time between two comparisons while files differ.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The longest pause after comparisons without a result.
@@ -78,6 +77,8 @@ pub struct Situation {
     pub peers: usize,
     /// True if the cluster has no other member.
     pub is_alone: bool,
+    /// True if it is a primary, and could hand over to a fit member.
+    pub has_successor: bool,
     /// True if a member holds the leader lease.
     pub has_leader: bool,
     /// True if that member has found damage. With two members, it may be here.
@@ -123,7 +124,7 @@ impl Gate {
         self.situation.is_some_and(|before| before.has_leader) && now.is_some_and(|now| !now.has_leader)
     }
 
-    /// True while statements and the election wait. `is_scanning` is true during the first scan of a small directory.
+    /// True while statements and the election wait. `is_scanning` is true during a scan that they wait for.
     pub(super) fn is_closed(&mut self, schedule: &ComparisonSchedule, is_scanning: bool) -> bool {
         if !schedule.is_awaited && !is_scanning {
             self.has_given_up = false;
@@ -131,7 +132,7 @@ impl Gate {
         }
         let Some(situation) = self.situation else { return !self.has_given_up };
         let is_working = is_scanning || !(schedule.has_failed() || situation.is_alone);
-        let is_closed = !self.has_given_up && is_working && Moment::now().since(self.since) < MAX_WAIT;
+        let is_closed = !self.has_given_up && is_working && Moment::now().since(self.since) < CHECK_WAIT;
         self.has_given_up |= !is_closed && situation.is_primary;
         is_closed
     }

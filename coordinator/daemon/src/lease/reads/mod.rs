@@ -35,8 +35,8 @@ pub struct Terms {
     pub is_needed: bool,
     /// True if no statement may run in any role, because the files may be damaged.
     pub is_held: bool,
-    /// True if the sessions of these statements are ended at once, because that is known.
-    pub has_lost_data: bool,
+    /// True if the sessions of these statements are ended at once, because that will last.
+    pub is_distrusted: bool,
     /// True in a synchronous mode.
     pub is_synchronous: bool,
     /// The standbys that can renew the lease in place of the store.
@@ -163,7 +163,7 @@ impl State {
         let (Some(page), Some(is_primary), Some(terms)) = (self.page, is_primary, &self.terms) else {
             return;
         };
-        page.has_lost_data.store(u32::from(terms.has_lost_data), SeqCst);
+        page.is_distrusted.store(u32::from(terms.is_distrusted), SeqCst);
         if terms.is_held {
             page.until.store(0, SeqCst);
         }
