@@ -414,16 +414,15 @@ async fn why(context: CallContext) -> TypedResponse<WhyDocument> {
 /// Returns the last known status, so that an open page causes no query in PostgreSQL.
 async fn report(context: CallContext) -> TypedResponse<MemberReport> {
     let status = context.node.status.borrow().clone();
-    let mut report = MemberReport::of(&status, Moment::now());
-    report.proxies.extend(context.node.proxies.names(Moment::now()));
-    TypedResponse::json(200, &report)
+    let haproxies = context.node.proxies.names(Moment::now());
+    TypedResponse::json(200, &MemberReport::of(&status, haproxies, Moment::now()))
 }
 
 async fn overview(CallContext { node, .. }: CallContext) -> TypedResponse<OverviewDocument> {
     let (view, others) = (node.view(), node.other_members().await);
     let status = node.status.borrow().clone();
     let (now, view) = (Moment::now(), view.as_deref());
-    let document = overview::document(&status, view, others, Vec::from_iter(node.proxies.names(now)), now);
+    let document = overview::document(&status, view, others, node.proxies.names(now), now);
     TypedResponse::json(200, &document)
 }
 

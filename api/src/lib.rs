@@ -28,6 +28,7 @@ mod openapi;
 pub mod overview;
 mod password_queue;
 mod private_key;
+pub mod problem;
 mod promotion;
 mod proxies;
 pub mod recording;

@@ -8,6 +8,7 @@ use matriarch_dcs::{ClusterView, Initialize, ListedState, MemberRole, PostgresSt
 use serde_json::Value;
 
 use crate::overview::{self, MemberReport};
+use crate::problem::{Kind, Problem, Topic};
 use crate::status::Retrying;
 
 /// The members and state of a cluster.
@@ -24,7 +25,7 @@ pub struct MemberList {
     /// The phase of the open operation, as a sentence.
     pub operation: Option<String>,
     /// Unfinished work, and proxies that know only some members.
-    pub warnings: Vec<String>,
+    pub problems: Vec<Problem>,
     /// True if the members were read from a store that answers.
     pub has_store: bool,
     /// True if commits should wait for a standby.
@@ -150,7 +151,10 @@ impl MemberList {
             .keys()
             .filter(|name| view.members.contains_key(*name) && view.open_operation().is_none())
             .map(|name| {
-                format!("The removal of {name} is not finished: run matriarchctl member remove {name}")
+                let remedy = format!("run matriarchctl member remove {name}");
+                Kind::UnfinishedRemoval
+                    .of(name)
+                    .because(format!("The removal of {name} is not finished"), &remedy)
             });
         let documents = crate::documents::members(view).members;
         let members = documents.iter().zip(view.members.values()).map(|(document, record)| {
@@ -181,10 +185,11 @@ impl MemberList {
             gone: slots_without_member(view),
             reports: Vec::new(),
             silent: Vec::new(),
-            warnings: view
+            problems: view
                 .upgrade
                 .iter()
                 .filter_map(matriarch_dcs::MajorUpgrade::reminder)
+                .map(|cause| Topic::from(Kind::UnfinishedUpgrade).because(cause, ""))
                 .chain(half_removed)
                 .collect(),
             operation: view.open_operation().map(ToString::to_string),
@@ -221,7 +226,7 @@ impl MemberList {
 
     /// Adds what the members have answered. Those that are gone get a row.
     pub fn add_answers(&mut self, reports: Vec<MemberReport>, silent: Vec<String>) {
-        self.warnings.extend(overview::proxy_warnings(&reports));
+        self.problems.extend(overview::proxy_problems(&reports));
         (self.reports, self.silent) = (reports, silent);
         let leader = self.leader().and_then(|leader| self.report(&leader.name));
         // A member knows their names, and the store only those of their slots.

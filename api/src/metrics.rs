@@ -421,7 +421,8 @@ fn retrying(page: &mut MetricsPage, status: &NodeStatus) {
     for one in &status.retrying {
         let labels = page.labels.trim_end_matches('}');
         let [what, cause, way_out] = [&one.what, &one.cause, &one.way_out].map(|text| escaped(text));
-        let own = format!("what=\"{what}\",cause=\"{cause}\",way_out=\"{way_out}\"");
+        let kind = serde_json::json!(one.kind);
+        let own = format!("kind={kind},what=\"{what}\",cause=\"{cause}\",way_out=\"{way_out}\"");
         let _ = writeln!(page.text, "{name}{labels},{own}}} {}", one.since);
     }
 }

@@ -14,16 +14,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use crate::activity::{NOTABLE, PoolWaits};
-use crate::backups::{AFTER_DAMAGE, BackupCatalog, NOT_SET_UP};
+use crate::backups::{BackupCatalog, NOT_SET_UP};
 use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
 use crate::member_list::MemberList;
-use crate::replay_lag::ReplayLag;
+use crate::problem::{Finding, Kind, Problem, member_problems};
 use crate::sites::{SiteLayout, SiteReport};
 use crate::statistics::{self, Sample};
-use crate::status::{NodeStatus, Retrying, WalPosition};
+use crate::status::{NodeStatus, Retrying};
 use crate::verdict::Verdict;
 use crate::{documents, health, wall_clock};
 
@@ -33,8 +32,6 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SHORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the answer of a member.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A day, in seconds.
-const DAY: u64 = 24 * 3600;
 /// The number of backups in a report.
 const BACKUPS: usize = 3;
 /// The number of past promotions in an overview.
@@ -103,6 +100,8 @@ pub struct MemberReport {
     pub failsafe: bool,
     /// What else a person should look at, and what to do.
     pub warnings: Vec<String>,
+    /// The same, each with its kind.
+    pub problems: Vec<Problem>,
     /// Earlier members that have no record now, and were not removed.
     pub gone: Vec<String>,
     /// True if it would make no backups and archive no WAL as a primary.
@@ -126,6 +125,10 @@ pub struct MemberReport {
     pub stall: String,
     /// Each HAProxy that checks it, and each PgBouncer that it controls.
     pub proxies: Vec<String>,
+    /// The addresses of those that are HAProxy; null if it does not say.
+    pub haproxies: Option<Vec<String>>,
+    /// The addresses of those that are PgBouncer; null if it does not say.
+    pub pgbouncers: Option<Vec<String>>,
     /// The names of the standbys that stream from it.
     pub standbys: Vec<String>,
     /// The versions of PostgreSQL and matriarch, for people.
@@ -135,9 +138,13 @@ pub struct MemberReport {
 }
 
 impl MemberReport {
-    /// Creates the report of this member.
+    /// Creates the report of this member. `haproxies` are those that check it.
     #[must_use]
-    pub fn of(status: &NodeStatus, now: Moment) -> Self {
+    pub fn of(status: &NodeStatus, haproxies: Vec<String>, now: Moment) -> Self {
+        let problems = member_problems::of(status);
+        let pgbouncers: Vec<String> = status.settings.pgbouncers.iter().map(ToString::to_string).collect();
+        let proxies = (pgbouncers.iter().map(|address| format!("PgBouncer at {address}")))
+            .chain(haproxies.iter().map(|address| format!("HAProxy at {address}")));
         let (stats, catalog) = (&status.postgres.statistics, &status.backups);
         let waits = catalog.why_unread.as_ref().is_some_and(|why| why != NOT_SET_UP);
         let backups = (catalog.read_at.is_some() || !catalog.error.is_empty() || waits).then(|| {
@@ -158,7 +165,8 @@ impl MemberReport {
             writable: status.postgres.writable,
             untested: status.postgres.untested.clone(),
             failsafe: health::failsafe_is_active(status, now),
-            warnings: warnings(status),
+            warnings: texts(&problems),
+            problems,
             gone: status.why.missing.iter().chain(&status.why.former).map(ToString::to_string).collect(),
             lacks_backups: !(status.settings.has_archive
                 || stats.is_archiving
@@ -176,12 +184,9 @@ impl MemberReport {
                 .map(|it| it.label.clone())
                 .collect(),
             stall: sessions.waits.clone().filter(|_| sessions.is_stalled).unwrap_or_default(),
-            proxies: status
-                .settings
-                .pgbouncers
-                .iter()
-                .map(|console| format!("PgBouncer at {console}"))
-                .collect(),
+            proxies: proxies.collect(),
+            haproxies: Some(haproxies),
+            pgbouncers: Some(pgbouncers),
             standbys: server
                 .iter()
                 .flat_map(|server| &server.senders)
@@ -200,110 +205,38 @@ impl MemberReport {
     }
 }
 
-/// Returns a warning for each proxy that knows only some members. Its clients are cut off if another one leads.
+/// Returns a problem for each proxy that knows only some members. Its clients are cut off if another one leads.
 #[must_use]
-pub fn proxy_warnings(reports: &[MemberReport]) -> Vec<String> {
-    let all: BTreeSet<&String> = reports.iter().flat_map(|report| &report.proxies).collect();
-    // An older version reports no proxies.
-    let lacking = reports.iter().filter(|report| !report.versions.is_empty()).flat_map(|MemberReport { name, proxies, .. }| {
-        all.iter().filter(|proxy| !proxies.contains(proxy)).map(move |proxy| match proxy.starts_with("HAProxy") {
-            true => format!("{proxy} cannot reach {name}: give it the output of matriarchctl haproxy, and reload it"),
-            false => format!("{name} does not control {proxy}: move the section pgbouncer into matriarchctl edit-config"),
-        })
+pub fn proxy_problems(reports: &[MemberReport]) -> Vec<Problem> {
+    let haproxies = lacking(reports, |report| report.haproxies.as_ref()).map(|(name, proxy)| {
+        Kind::HaproxyMissesMember.of(proxy).because(
+            format!("HAProxy at {proxy} cannot reach {name}"),
+            "give it the output of matriarchctl haproxy, and reload it",
+        )
     });
-    lacking.collect()
+    let pgbouncers = lacking(reports, |report| report.pgbouncers.as_ref()).map(|(name, proxy)| {
+        Kind::UncontrolledPgBouncer.of(proxy).because(
+            format!("{name} does not control PgBouncer at {proxy}"),
+            "move the section pgbouncer into matriarchctl edit-config",
+        )
+    });
+    haproxies.chain(pgbouncers).collect()
 }
 
-/// Returns the warnings of this member, most with the name of a page that helps. The limits are
-/// those of the alerts.
-fn warnings(status: &NodeStatus) -> Vec<String> {
-    let (name, stats) = (&status.name, &status.postgres.statistics);
-    let mut list = Vec::from_iter(status.postgres.library_warning.clone());
-    if let Some(waits) = &status.postgres.sessions.waits {
-        list.push(format!("On {name}, {waits}. See Troubleshooting: The application hangs."));
-    }
-    if let PoolWaits { clients, longest: longest @ NOTABLE.. } = status.postgres.pool_waits {
-        list.push(format!(
-            "Clients wait in the pool of {name}: {clients}, for up to {longest} s. See Troubleshooting: Connections are \
-             exhausted."
-        ));
-    }
-    if stats.freeze_ratio > 1.5 {
-        list.push(format!(
-            "Autovacuum on {name} is overdue: a transaction ID or a multixact has {:.1} times the age at which it should \
-             be frozen. See Troubleshooting: The application hangs.",
-            stats.freeze_ratio
-        ));
-    } else if stats.xid_age > 1_000_000_000 {
-        list.push(format!(
-            "The oldest transaction ID on {name} is {} million transactions old. See Troubleshooting: The \
-             application hangs.",
-            stats.xid_age / 1_000_000
-        ));
-    }
-    if let Some(hours) = stats.hours_until_full().filter(|hours| *hours < 12.0) {
-        list.push(format!(
-            "The disk of {name} will be full in {hours:.1} hours. See Troubleshooting: The disk is filling up."
-        ));
-    }
-    let fullest = stats.disks.values().copied().fold(0.0, f64::max);
-    if status.postgres.disk_full {
-        list.push(format!("The disk of {name} is full. See Troubleshooting: The disk is filling up."));
-    } else if fullest > 0.8 {
-        list.push(format!(
-            "The disk of {name} is {:.0} % full. See Troubleshooting: The disk is filling up.",
-            fullest * 100.0
-        ));
-    }
-    if stats.unarchived > 10 {
-        list.push(format!(
-            "{} WAL segments on {name} are not archived. See Troubleshooting: The disk is filling up.",
-            stats.unarchived
-        ));
-    }
-    let (used, possible) = (stats.connections, stats.connections_max);
-    if used.saturating_mul(10) > possible.saturating_mul(8) {
-        list.push(format!(
-            "{used} of {possible} connections to {name} are in use. See Troubleshooting: Connections are exhausted."
-        ));
-    }
-    let position = status.postgres.server.as_ref().map(|server| &server.position);
-    if matches!(position, Some(WalPosition::Standby { paused: true, .. })) {
-        list.push(format!(
-            "The replay of WAL on {name} is paused. See Troubleshooting: A standby is lagging or down."
-        ));
-    } else if ReplayLag::of(status).is_some_and(|lag| lag.bytes > 100_000_000 || lag.seconds > 5.0) {
-        list.push(format!(
-            "{name} is more than 5 s or 100 MB behind the leader. See Troubleshooting: A standby is lagging or down."
-        ));
-    }
-    if status.store.silent_voters > 0 {
-        list.push(
-            "A witness or another voter of the embedded store does not answer: run matriarchctl store members."
-                .to_owned(),
-        );
-    }
-    if stats.approvals > 0 {
-        list.push(format!(
-            "A request on {name} is waiting for a second person. Log in on the status page of {name}."
-        ));
-    }
-    let now_seconds = wall_clock::unix_time();
-    for (path, end) in stats.certificates.iter().filter(|(_, end)| **end < now_seconds + 30 * DAY) {
-        let when = match end.checked_sub(now_seconds) {
-            Some(left) => format!("expires in {} days", left / DAY),
-            None => "has expired".to_owned(),
-        };
-        list.push(format!(
-            "The certificate {path} on {name} {when}. Replace it, and run matriarchctl reload."
-        ));
-    }
-    if let Some(damage) = status.backups.damage() {
-        list.push(format!("The last verification of the backups says that {damage}: {AFTER_DAMAGE}."));
-    } else if !status.backups.error.is_empty() {
-        list.push(format!("The last backup job failed on {name}: {}", status.backups.error));
-    }
-    list
+/// Returns each member with each address that only others have in their list.
+fn lacking(
+    reports: &[MemberReport],
+    list: fn(&MemberReport) -> Option<&Vec<String>>,
+) -> impl Iterator<Item = (&String, &String)> {
+    let all: BTreeSet<&String> = reports.iter().filter_map(list).flatten().collect();
+    reports.iter().flat_map(move |report| {
+        let is_lacking = move |proxy: &&String| list(report).is_some_and(|own| !own.contains(proxy));
+        all.clone().into_iter().filter(is_lacking).map(|proxy| (&report.name, proxy))
+    })
+}
+
+fn texts(problems: &[Problem]) -> Vec<String> {
+    problems.iter().map(|problem| Finding::from(problem.clone()).to_string()).collect()
 }
 
 /// The last answers of the other members.
@@ -396,9 +329,8 @@ pub fn document(
     let names = |names: &[NodeName]| -> Vec<String> { names.iter().map(NodeName::to_string).collect() };
     let mut history = view.map(documents::history).unwrap_or_default();
     history.drain(..history.len().saturating_sub(PROMOTIONS));
-    let (mut own, mut trends) = (MemberReport::of(status, now), others.trends);
+    let (mut own, mut trends) = (MemberReport::of(status, proxies, now), others.trends);
     trends.insert(own.name.clone(), std::mem::take(&mut own.trend));
-    own.proxies.extend(proxies);
     let sites = view.map(|view| SiteLayout::of(view, &status.store.voters).report()).unwrap_or_default();
     let mut list = view.map(MemberList::from_view).unwrap_or_default();
     list.has_store = health::store_is_fresh(status, now) && !status.store.is_unreachable;
@@ -426,7 +358,7 @@ pub fn document(
         store: status.settings.store.to_owned(),
         synchronous_mode: format!("{:?}", status.settings.synchronous_mode).to_lowercase(),
         sites,
-        warnings: proxy_warnings(&list.reports),
+        warnings: texts(&proxy_problems(&list.reports)),
         reports: list.reports,
         trends,
     }

@@ -36,7 +36,7 @@ impl Proxies {
         known
             .iter()
             .filter(|(_, at)| now.since(**at) < FORGET_DELAY)
-            .map(|(from, _)| format!("HAProxy at {from}"))
+            .map(|(from, _)| from.to_string())
             .collect()
     }
 }

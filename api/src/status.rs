@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::activity::{PoolWaits, SessionSummary};
 use crate::backups::BackupCatalog;
+use crate::problem::Kind;
 use crate::statistics::Statistics;
 
 /// The status of a node.
@@ -232,6 +233,13 @@ pub struct FailoverStatus {
 /// `way_out`".
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Retrying {
+    /// A name that stays when the texts change.
+    #[serde(default)]
+    #[schemars(with = "String")]
+    pub kind: Kind,
+    /// What it is about, such as a slot; may be empty.
+    #[serde(default)]
+    pub subject: String,
     /// The action.
     pub what: String,
     /// Since when it fails, as Unix time in seconds.
@@ -242,11 +250,6 @@ pub struct Retrying {
     pub cause: String,
     /// What the operator can do.
     pub way_out: String,
-}
-
-impl Retrying {
-    /// The action of a member that is unfit. That is shown as a state.
-    pub const BE_FIT: &str = "be fit to lead and to serve reads";
 }
 
 impl NodeStatus {
@@ -465,4 +468,15 @@ pub struct LastDecision {
     pub missing: Vec<NodeName>,
     /// Other members that the store listed earlier. They may have been removed on purpose.
     pub former: Vec<NodeName>,
+    /// The last request for a switchover or failover that this node has refused.
+    pub refusal: Option<Refusal>,
+}
+
+/// Why a request for a switchover or failover was deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Refusal {
+    /// The revision of the request in the store.
+    pub revision: i64,
+    /// The reason.
+    pub cause: String,
 }

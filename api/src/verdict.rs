@@ -4,18 +4,18 @@ use std::fmt;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use matriarch_config::advice;
 use matriarch_dcs::MemberRole;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::member_list::{ListedMember, MemberList};
+use crate::problem::{Finding, Kind, Problem, Topic};
 use crate::status::Retrying;
 
 /// A replica lags if it lacks more bytes than this, as in the alerts.
 const MAX_LAG: u64 = 100_000_000;
-const CANNOT_WRITE: &str = "See Troubleshooting: The application cannot write.";
 const POD_ADVICE: &str = "check its pod with kubectl describe and kubectl logs";
-const REPLICA_DOWN: &str = "See Troubleshooting: A standby is lagging or down.";
 
 /// How well a cluster is, the worst first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -44,8 +44,7 @@ impl fmt::Display for Health {
     }
 }
 
-/// The state of a cluster, for people. Each text begins with the fact, and a colon or a second sentence follows with
-/// the rest.
+/// The state of a cluster, for people.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Verdict {
     /// down, unknown, warning or ok.
@@ -54,6 +53,12 @@ pub struct Verdict {
     pub summary: String,
     /// What a person should look at.
     pub problems: Vec<String>,
+    /// The same, each with its kind.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
+    /// Why the health is down; otherwise null.
+    #[serde(default)]
+    pub outage: Option<Finding>,
     /// The replicas that get WAL, and all of them.
     #[schemars(with = "[u64; 2]")]
     pub replicas: (usize, usize),
@@ -65,19 +70,18 @@ impl Verdict {
     pub fn of(list: &MemberList) -> Self {
         let listed = replicas(list).count();
         let replicas = (replicas(list).filter(|it| follows(list, it)).count(), listed + list.gone.len());
-        let mut problems = member_problems(list);
-        problems.extend(cluster_problems(list));
-        let (health, summary) = match writer(list) {
-            Err(outage) => (Health::Down, outage),
-            Ok(writer) => {
-                let health = if problems.is_empty() { Health::Ok } else { Health::Warning };
-                match replicas {
-                    (_, 0) => (health, format!("{writer} There are no standbys.")),
-                    (well, all) => (health, format!("{writer} {well} of {all} standbys follow it.")),
-                }
+        let mut findings = member_findings(list);
+        findings.extend(cluster_problems(list).into_iter().map(Finding::from));
+        let problems = findings.iter().map(ToString::to_string).collect();
+        let health = if findings.is_empty() { Health::Ok } else { Health::Warning };
+        let (health, summary, outage) = match (writer(list).map_err(Finding::from), replicas) {
+            (Err(outage), _) => (Health::Down, outage.to_string(), Some(outage)),
+            (Ok(writer), (_, 0)) => (health, format!("{writer} There are no standbys."), None),
+            (Ok(writer), (well, all)) => {
+                (health, format!("{writer} {well} of {all} standbys follow it."), None)
             }
         };
-        Self { health, summary, problems, replicas }
+        Self { health, summary, problems, findings, outage, replicas }
     }
 
     /// Returns only the facts, for a table with one row for each cluster.
@@ -86,11 +90,7 @@ impl Verdict {
         if self.health == Health::Unknown {
             return vec![&self.summary];
         }
-        let outage = (self.health == Health::Down).then_some(&self.summary);
-        let texts = outage.into_iter().chain(&self.problems);
-        texts
-            .filter_map(|text| Some(text.split(". ").next()?.split(": ").next()?.trim_end_matches('.')))
-            .collect()
+        self.outage.iter().chain(&self.findings).map(|finding| finding.fact.as_str()).collect()
     }
 }
 
@@ -106,10 +106,11 @@ fn follows(list: &MemberList, member: &ListedMember) -> bool {
 ///
 /// # Errors
 /// Why clients cannot rely on one.
-fn writer(list: &MemberList) -> Result<String, String> {
+fn writer(list: &MemberList) -> Result<String, Problem> {
     let leader = list.leader();
-    let report = leader.and_then(|leader| list.report(&leader.name));
-    let is_silent = leader.is_some_and(|leader| list.silent.contains(&leader.name));
+    let name = leader.map_or("", |leader| &leader.name);
+    let outage = |kind: Kind, cause: String, rest: &str| Err(kind.of(name).because(cause, rest));
+    let (report, is_silent) = (list.report(name), list.silent.iter().any(|silent| silent == name));
     let is_read_only = leader.is_some_and(|leader| leader.role == MemberRole::Leader)
         && report.is_some_and(|it| !it.writable);
     if !list.has_store && (leader.is_none() || is_silent || is_read_only) {
@@ -117,39 +118,40 @@ fn writer(list: &MemberList) -> Result<String, String> {
             Some(report) => format!("{} still takes writes", report.name),
             None => "no member that answers takes writes".to_owned(),
         };
-        return Err(format!(
-            "The store does not answer, and {writes}. See Troubleshooting: The store is down."
-        ));
+        return outage(Kind::NoStore, format!("The store does not answer, and {writes}"), "");
     }
     let Some(leader) = leader else {
-        return Err(format!("There is no leader: the cluster takes no writes. {CANNOT_WRITE}"));
+        return outage(Kind::NoLeader, "There is no leader".to_owned(), "the cluster takes no writes");
     };
-    let name = &leader.name;
     if let Some(second) = list.members.iter().find(|member| member.is_second_primary) {
-        return Err(format!(
-            "{} takes writes, but {name} is the leader. See Troubleshooting: Two primaries (split brain).",
-            second.name
-        ));
+        return outage(
+            Kind::TwoPrimaries,
+            format!("{} takes writes, but {name} is the leader", second.name),
+            "",
+        );
     }
+    let but = |what: &str| format!("{name} is the leader, but {what}");
     match report {
-        _ if is_silent && list.pause => Err(format!(
-            "{name} is the leader, but it does not answer. No standby takes over, because the cluster is paused. \
-             {CANNOT_WRITE}"
-        )),
-        _ if is_silent => Err(format!(
-            "{name} is the leader, but it does not answer. If its host is gone, a standby takes over. {CANNOT_WRITE}"
-        )),
+        _ if is_silent && list.pause => outage(
+            Kind::NoWrites,
+            but("it does not answer"),
+            "no standby takes over, because the cluster is paused",
+        ),
+        _ if is_silent => {
+            outage(Kind::NoWrites, but("it does not answer"), "if its host is gone, a standby takes over")
+        }
         _ if !leader.is_running() => {
-            Err(format!("{name} is the leader, but its PostgreSQL is {}. {CANNOT_WRITE}", leader.state))
+            outage(Kind::NoWrites, but(&format!("its PostgreSQL is {}", leader.state)), "")
         }
-        _ if is_read_only => Err(format!("{name} is the leader, but it takes no writes. {CANNOT_WRITE}")),
-        Some(report) if !report.untested.is_empty() => {
-            Err(format!("{name} is the new primary, but clients must wait: {}.", report.untested))
+        _ if is_read_only => outage(Kind::NoWrites, but("it takes no writes"), ""),
+        Some(report) if !report.untested.is_empty() => outage(
+            Kind::Untested,
+            format!("{name} is the new primary, but clients must wait"),
+            &report.untested,
+        ),
+        Some(report) if !report.stall.is_empty() => {
+            outage(Kind::WritesHang, format!("{name} is the primary, but writes hang"), &report.stall)
         }
-        Some(report) if !report.stall.is_empty() => Err(format!(
-            "{name} is the primary, but writes hang: {}. See Troubleshooting: The application hangs.",
-            report.stall
-        )),
         Some(report) if report.failsafe => {
             Ok(format!("The store does not answer. {name} keeps taking writes in failsafe mode."))
         }
@@ -160,77 +162,84 @@ fn writer(list: &MemberList) -> Result<String, String> {
     }
 }
 
-fn member_problems(list: &MemberList) -> Vec<String> {
-    let gone = |name| {
-        format!(
-            "{name} is gone: {}. {REPLICA_DOWN}",
-            matriarch_config::advice(
-                "start matriarch on its host, or run matriarchctl member remove",
-                POD_ADVICE
-            )
-        )
-    };
-    let mut problems: Vec<String> = list.gone.iter().map(gone).collect();
+fn member_findings(list: &MemberList) -> Vec<Finding> {
+    let remedy = advice("start matriarch on its host, or run matriarchctl member remove", POD_ADVICE);
+    let gone = |name| Kind::Gone.of(name).because(format!("{name} is gone"), remedy).into();
+    let mut findings: Vec<Finding> = list.gone.iter().map(gone).collect();
     for member in list.members.iter().filter(|member| !list.gone.contains(&member.name)) {
         let (name, report) = (&member.name, list.report(&member.name));
+        let mut add = |kind: Kind, fact: &str, rest: &str| {
+            findings.push(kind.of(name).because(format!("{name} {fact}"), rest).into());
+        };
         let lag = member.wal.replay.as_ref().and_then(|it| Some(it.0.as_ref()?.1)).unwrap_or_default();
-        let is_standby = member.role != MemberRole::Leader;
         if list.silent.contains(name) {
-            problems.push(format!(
-                "{name} does not answer: {}, or fix the network connection to its REST port.",
-                matriarch_config::advice("start matriarch on its host", POD_ADVICE)
-            ));
-        } else if is_standby && !member.gets_wal() {
-            let because = report.map_or(REPLICA_DOWN, |report| &report.because);
-            problems.push(format!("{name} does not stream ({}): {because}", member.state));
+            let start = advice("start matriarch on its host", POD_ADVICE);
+            add(
+                Kind::Silent,
+                "does not answer",
+                &format!("{start}, or fix the network connection to its REST port"),
+            );
+        } else if member.role != MemberRole::Leader && !member.gets_wal() {
+            let fact = format!("does not stream ({})", member.state);
+            add(Kind::NotStreaming, &fact, report.map_or("", |report| &report.because));
         } else if lag > MAX_LAG && report.is_none() {
-            problems.push(format!("{name} lags. {REPLICA_DOWN}"));
-        } else if member.role == MemberRole::StandbyLeader && member.retrying.is_empty() {
+            add(Kind::Lag, "lags", "");
+        } else if let Some(report) = report.filter(|it| it.waits && member.retrying.is_empty())
+            && member.role == MemberRole::StandbyLeader
+        {
             // The table looks the same if its partner takes no writes either.
-            problems.extend(report.filter(|it| it.waits).map(|it| format!("{name} waits: {}", it.because)));
+            add(Kind::Waits, "waits", &report.because);
         }
-        // A member that answers has this among its retries, with the way out.
+        // A member that answers has this among its retries, with the remedy.
         if let (Some(cause), None) = (&member.unfit, report) {
-            problems.push(format!("{name} is unfit: {cause}."));
+            add(Kind::Unfit, "is unfit", cause);
         }
-        problems.extend(member.retrying.iter().map(|retry| format!("{name} {retry}")));
-        problems.extend(report.iter().flat_map(|report| report.warnings.clone()));
         if member.restart.pending {
-            problems.push(format!(
-                "{name} must be restarted: it has new settings, or a new version of PostgreSQL."
-            ));
+            add(
+                Kind::PendingRestart,
+                "must be restarted",
+                "it has new settings, or a new version of PostgreSQL",
+            );
         }
+        findings.extend(member.retrying.iter().map(|retry| Finding {
+            kind: retry.kind,
+            subject: retry.subject.clone(),
+            fact: match retry.kind {
+                Kind::Unfit => format!("{name} is unfit"),
+                _ => format!("{name} cannot {}", retry.what),
+            },
+            text: format!("{name} {retry}"),
+            help: None,
+        }));
+        findings.extend(report.iter().flat_map(|report| &report.problems).cloned().map(Finding::from));
     }
-    problems
+    findings
 }
 
-fn cluster_problems(list: &MemberList) -> Vec<String> {
-    let mut problems = list.warnings.clone();
+fn cluster_problems(list: &MemberList) -> Vec<Problem> {
+    let mut problems = list.problems.clone();
+    let mut add = |kind: Kind, fact: &str, rest: &str| problems.push(Topic::from(kind).because(fact, rest));
     if !list.has_store {
-        problems.push(
-            "The store does not answer: there is no failover, and the roles may be old. See Troubleshooting: The store \
-             is down."
-                .to_owned(),
-        );
+        add(Kind::NoStore, "The store does not answer", "there is no failover, and the roles may be old");
     }
     if list.pause {
-        problems.push("The cluster is paused: there is no automatic failover.".to_owned());
+        add(Kind::Paused, "The cluster is paused", "there is no automatic failover");
     }
     let Some(leader) = list.leader().filter(|_| list.has_store) else { return problems };
     let has_replicas = replicas(list).next().is_some();
     if has_replicas && list.is_synchronous && replicas(list).all(|it| it.role == MemberRole::Replica) {
-        problems.push(format!("There is no synchronous standby. {REPLICA_DOWN}"));
+        add(Kind::NoSynchronousStandby, "There is no synchronous standby", "");
     }
     if has_replicas && replicas(list).all(|it| list.obstacle(&it.name).is_some_and(|why| !why.is_empty())) {
-        problems.push(
-            "No standby can take over now. See Troubleshooting: It did not fail over. Why not?".to_owned(),
-        );
+        add(Kind::NoCandidate, "No standby can take over now", "");
     }
     if list.report(&leader.name).is_some_and(|report| report.lacks_backups) {
-        problems.push(format!(
-            "There are no backups, and WAL is not archived: set backup.repository {}.",
-            matriarch_config::advice("with matriarchctl edit-config", "in the values of the chart")
-        ));
+        let place = advice("with matriarchctl edit-config", "in the values of the chart");
+        add(
+            Kind::NoBackups,
+            "There are no backups, and WAL is not archived",
+            &format!("set backup.repository {place}"),
+        );
     }
     problems
 }
@@ -243,7 +252,7 @@ impl fmt::Display for Retrying {
             since.unwrap_or_default().to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S");
         let times = if self.tries > 0 { format!(" ({} times)", self.tries) } else { String::new() };
         let cause = self.cause.trim_end_matches('.');
-        if self.what == Self::BE_FIT {
+        if self.kind == Kind::Unfit {
             return write!(f, "is unfit: {cause}. Solution: {}", self.way_out);
         }
         write!(
@@ -296,7 +305,7 @@ mod tests {
     fn a_pause_promises_no_failover() {
         let mut list = MemberList { pause: true, ..cluster() };
         list.add_answers(vec![report("n2")], vec!["n1".to_owned()]);
-        assert!(Verdict::of(&list).summary.contains("No standby takes over, because the cluster is paused"));
+        assert!(Verdict::of(&list).summary.contains("no standby takes over, because the cluster is paused"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::recording::DecisionSummary;
-use crate::status::{NodeStatus, Retrying};
+use crate::status::{NodeStatus, Refusal, Retrying};
 
 /// The last decision of this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +26,9 @@ pub struct WhyDocument {
     pub obstacles: BTreeMap<String, Option<String>>,
     /// What this node has tried for more than a minute without success.
     pub retrying: Vec<Retrying>,
+    /// The last request for a switchover or failover that this node has refused, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<Refusal>,
     /// Earlier decisions, oldest first, if they were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Vec<DecisionSummary>>,
@@ -44,6 +47,7 @@ pub fn why(status: &NodeStatus, history: Option<Vec<DecisionSummary>>) -> WhyDoc
         steps: why.steps.clone(),
         obstacles: why.obstacles.iter().map(|(name, why)| (name.to_string(), why.clone())).collect(),
         retrying: status.retrying.clone(),
+        refusal: why.refusal.clone(),
         history,
     }
 }

@@ -300,6 +300,7 @@ fn a_report_warns_only_above_the_limits() {
     let warnings = |read: Statistics| {
         matriarch_api::overview::MemberReport::of(
             &changed(primary(NOW), |s| s.postgres.statistics = Arc::new(read)),
+            Vec::new(),
             NOW,
         )
         .warnings

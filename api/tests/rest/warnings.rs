@@ -14,7 +14,7 @@ use crate::fixture::{changed, primary, replica};
 const NOW: Moment = Moment(1 << 40);
 
 fn warnings(status: &NodeStatus) -> String {
-    MemberReport::of(status, NOW).warnings.join("\n")
+    MemberReport::of(status, Vec::new(), NOW).warnings.join("\n")
 }
 
 /// Returns a standby whose last commit is very old, after it had these positions at intervals of 10 s.

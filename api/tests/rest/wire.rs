@@ -3,10 +3,11 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 
-use crate::fixture::{RestFixture, later, replica, settings, split};
 use matriarch_api::recording::DecisionSummary;
 use matriarch_api::server::ServerSettings;
 use matriarch_config::ServerTokens;
+
+use crate::fixture::{RestFixture, later, replica, settings, split};
 
 /// P068: HTTP/1.1 with keep-alive and lengths.
 #[test]

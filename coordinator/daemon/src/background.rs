@@ -9,7 +9,7 @@ use matriarch_postgres::PostgresSession;
 use tokio::sync::{Notify, watch};
 
 use crate::events::Events;
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 use crate::settings::Settings;
 
 /// What the main loop passes on after each cycle.
@@ -39,7 +39,7 @@ pub struct Background {
     /// Receives the outages.
     pub events: Events,
     /// Receives the alarms.
-    pub retries: Retries,
+    pub problems: Problems,
     /// Starts a cycle of the main loop.
     pub refresh: Arc<Notify>,
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
+use matriarch_api::problem::Kind;
 use matriarch_config::{
     ClusterConfig, Declarations, DeclaredDatabase, PgBouncerVersion, PoolMode, Secret, patch,
 };
@@ -25,10 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-
-/// The names of this work in the list of retries.
-const CREATE: &str = "create the declared roles and databases";
-const HAVE_PASSWORDS: &str = "read the passwords of the declared roles";
 
 /// The declarations, with the content of their password files or why that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -68,20 +65,18 @@ pub async fn keep_applying(background: Background) {
         if now == applied && Moment::now() < due {
             continue;
         }
-        let (retries, wanted) = (&background.retries, &now.1);
+        let wanted = &now.1;
         let problems = if leads { apply(&settings, wanted).await } else { Vec::new() };
         let cause = (!problems.is_empty()).then(|| problems.join("; "));
         let way_out = matriarch_config::advice(
             "correct that, or change the declaration with matriarchctl edit-config",
             "correct that, or change the values of the chart",
         );
-        if retries.alarm(CREATE, cause, way_out) {
-            tracing::error!("{}: {way_out}", problems.join("; "));
-        }
+        background.problems.note(Kind::CreateDeclared, cause, way_out);
         let differing = if leads { None } else { differing_password(&background, wanted).await };
         let is_fine = problems.is_empty() && differing.is_none();
-        retries.state(
-            HAVE_PASSWORDS,
+        background.problems.note(
+            Kind::ReadDeclaredPasswords,
             differing,
             matriarch_config::advice(
                 "copy the leader's file to this host",

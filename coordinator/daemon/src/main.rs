@@ -19,6 +19,7 @@ mod manual;
 mod monitor;
 mod node;
 mod pgbouncer;
+mod problems;
 mod recorder;
 mod rest;
 mod service;

@@ -11,21 +11,20 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_api::recording;
 use matriarch_api::recording::{DecisionSummary, FORMAT, NEW, OLD, RecentDecisions, RecordingHeader};
 use matriarch_core::{Decision, Memory, Observation, RecordedDecision, SlotChange, Step};
 use matriarch_postgres::files;
 use serde::Serialize;
 
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// Maximum number of decisions that wait for the disk.
 const QUEUE: usize = 128;
 /// How long the daemon waits for the disk before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Name of this work in the list of retries.
-const RECORD: &str = "record the node's decisions";
 /// What the operator can do if it fails.
 const WAY_OUT: &str = "free up space there, or name another directory in matriarch.recorder.dir";
 
@@ -66,7 +65,7 @@ impl Recorder {
         size: u64,
         header: RecordingHeader,
         recent_decisions: RecentDecisions,
-        retries: Retries,
+        problems: Problems,
     ) -> std::io::Result<Self> {
         if size == 0 {
             return Ok(Self { recent_decisions, ..Self::default() });
@@ -75,7 +74,7 @@ impl Recorder {
         let (end, ended) = sync_channel(1);
         let lost = Arc::new(AtomicU64::new(0));
         let files = RecorderFiles::new(dir, size, header);
-        let recorder_thread = RecorderThread { files, lost: Arc::clone(&lost), has_warned: false, retries };
+        let recorder_thread = RecorderThread { files, lost: Arc::clone(&lost), has_warned: false, problems };
         let before = recent_decisions.clone();
         std::thread::Builder::new().name("recorder".to_owned()).spawn(move || {
             recorder_thread.run(&decisions, &before);
@@ -139,7 +138,7 @@ struct RecorderThread {
     files: RecorderFiles,
     lost: Arc<AtomicU64>,
     has_warned: bool,
-    retries: Retries,
+    problems: Problems,
 }
 
 impl RecorderThread {
@@ -163,7 +162,7 @@ impl RecorderThread {
             .map_err(std::io::Error::from);
         match line.and_then(|line| self.files.append(line)) {
             Ok(()) => {
-                self.retries.succeeded(RECORD);
+                self.problems.clear(Kind::RecordDecisions);
                 if std::mem::take(&mut self.has_warned) {
                     tracing::info!("decisions are recorded again; {} were not", entry.lost);
                 }
@@ -171,7 +170,7 @@ impl RecorderThread {
             Err(error) => {
                 self.lost.fetch_add(entry.lost + 1, Ordering::Relaxed);
                 let why = format!("{} cannot be written: {error}", self.files.dir().display());
-                self.retries.failed(RECORD, &why, WAY_OUT);
+                self.problems.note(Kind::RecordDecisions, Some(&why), WAY_OUT);
                 if !std::mem::replace(&mut self.has_warned, true) {
                     tracing::warn!(
                         "the node's decisions cannot be recorded, which has no other effect: {why}; {WAY_OUT}"
@@ -343,7 +342,7 @@ mod tests {
     use super::*;
 
     fn start(dir: &Path, memory: RecentDecisions) -> Recorder {
-        Recorder::start(dir.into(), 1 << 20, header("1"), memory, Retries::default()).unwrap()
+        Recorder::start(dir.into(), 1 << 20, header("1"), memory, Problems::default()).unwrap()
     }
 
     fn header(version: &str) -> RecordingHeader {
@@ -573,8 +572,8 @@ mod tests {
         std::os::unix::fs::symlink("/dev/full", dir.path().join(NEW)).unwrap();
         let mut ring = RecorderFiles::new(dir.path().into(), 1 << 20, header("1"));
         assert_eq!(ring.append(line(1)).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
-        let (lost, retries) = (Arc::new(AtomicU64::new(2)), Retries::default());
-        let mut recorder_thread = RecorderThread { files: ring, lost, has_warned: false, retries };
+        let (lost, problems) = (Arc::new(AtomicU64::new(2)), Problems::default());
+        let mut recorder_thread = RecorderThread { files: ring, lost, has_warned: false, problems };
         let seen = seen(ClusterView::default());
         let decision = matriarch_core::decide(&seen, Memory::default());
         let recorded = RecordedDecision { observation: seen, memory: Memory::default(), decision };

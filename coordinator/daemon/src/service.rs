@@ -9,8 +9,9 @@ use std::time::Duration;
 use backoff::ExponentialBackoff;
 use backoff::backoff::Backoff as _;
 use futures::FutureExt as _;
+use matriarch_api::problem::Kind;
 
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// A service that has run for this time has recovered. It is the longest pause after a panic too.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
@@ -57,13 +58,13 @@ impl fmt::Display for Service {
 
 impl Service {
     /// Runs work that should last as long as the daemon. `make` builds it anew after each end.
-    pub async fn keep_running<W: Future<Output = ()>>(self, retries: Retries, make: impl Fn() -> W) {
-        self.restart_forever(retries, make, RECOVERY_TIME).await;
+    pub async fn keep_running<W: Future<Output = ()>>(self, problems: Problems, make: impl Fn() -> W) {
+        self.restart_forever(problems, make, RECOVERY_TIME).await;
     }
 
     async fn restart_forever<W: Future<Output = ()>>(
         self,
-        retries: Retries,
+        problems: Problems,
         make: impl Fn() -> W,
         recovery: Duration,
     ) {
@@ -77,30 +78,28 @@ impl Service {
             let ended = match tokio::time::timeout(recovery, &mut work).await {
                 Ok(ended) => ended,
                 Err(_) => {
-                    self.report(&retries, None);
+                    self.report(&problems, None);
                     pauses.reset();
                     work.await
                 }
             };
-            self.report(&retries, Some(ended.err().unwrap_or_else(|| "it has ended".to_owned())));
+            self.report(&problems, Some(ended.err().unwrap_or_else(|| "it has ended".to_owned())));
             tokio::time::sleep(pauses.next_backoff().unwrap_or(recovery)).await;
         }
     }
 
     /// Runs one pass of work that the main loop repeats. After a panic it returns `None`, and only after a pause.
-    pub async fn pass<T>(self, retries: Retries, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn pass<T>(self, problems: Problems, work: impl Future<Output = T>) -> Option<T> {
         let ended = Box::pin(catch_panic(work)).await;
-        self.report(&retries, ended.as_ref().err().cloned());
+        self.report(&problems, ended.as_ref().err().cloned());
         if ended.is_err() {
             tokio::time::sleep(PASS_PAUSE).await;
         }
         ended.ok()
     }
 
-    fn report(self, retries: &Retries, cause: Option<String>) {
-        if retries.alarm(&format!("run the service \"{self}\""), cause.clone(), WAY_OUT) {
-            tracing::error!("the service \"{self}\" has failed: {}; {WAY_OUT}", cause.unwrap_or_default());
-        }
+    fn report(self, problems: &Problems, cause: Option<String>) {
+        problems.note(Kind::RunService.of(self), cause, WAY_OUT);
     }
 }
 
@@ -117,15 +116,15 @@ mod tests {
 
     use super::*;
 
-    fn alarms(retries: &Retries) -> String {
-        retries.reported(Moment::now()).into_iter().map(|it| format!("{}: {}", it.what, it.cause)).collect()
+    fn alarms(problems: &Problems) -> String {
+        problems.reported(Moment::now()).into_iter().map(|it| format!("{}: {}", it.what, it.cause)).collect()
     }
 
     #[tokio::test]
     async fn a_service_that_panics_or_ends_is_named_and_recovers() {
-        let (retries, seen) = (Retries::default(), RefCell::new(Vec::new()));
+        let (problems, seen) = (Problems::default(), RefCell::new(Vec::new()));
         let make = || {
-            seen.borrow_mut().push(alarms(&retries));
+            seen.borrow_mut().push(alarms(&problems));
             let start = seen.borrow().len();
             assert_ne!(start, 1, "a bug in the constructor");
             async move {
@@ -136,12 +135,12 @@ mod tests {
             }
         };
         let recovers = async {
-            while seen.borrow().len() < 4 || !alarms(&retries).is_empty() {
+            while seen.borrow().len() < 4 || !alarms(&problems).is_empty() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::select! {
-            () = Service::Warming.restart_forever(retries.clone(), make, Duration::from_millis(50)) => unreachable!(),
+            () = Service::Warming.restart_forever(problems.clone(), make, Duration::from_millis(50)) => unreachable!(),
             recovered = tokio::time::timeout(Duration::from_secs(60), recovers) => recovered.unwrap(),
         }
         let [panicked, ended] =
@@ -152,11 +151,11 @@ mod tests {
     #[test]
     fn a_pass_that_panics_is_an_alarm_until_the_next_one_ends() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let (_entered, retries) = (runtime.enter(), Retries::default());
+        let (_entered, problems) = (runtime.enter(), Problems::default());
         let pass =
-            |divisor: u32| Service::Backups.pass(retries.clone(), async move { 6 / divisor }).now_or_never();
+            |divisor: u32| Service::Backups.pass(problems.clone(), async move { 6 / divisor }).now_or_never();
         assert_eq!(pass(0), None, "it pauses");
-        assert_eq!(alarms(&retries), "run the service \"backups\": it has panicked");
-        assert_eq!((pass(2), alarms(&retries)), (Some(Some(3)), String::new()));
+        assert_eq!(alarms(&problems), "run the service \"backups\": it has panicked");
+        assert_eq!((pass(2), alarms(&problems)), (Some(Some(3)), String::new()));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use matriarch_api::problem::Kind;
 use matriarch_api::wall_clock;
 use matriarch_config::{ClusterConfig, SettingsFile, SettingsRole, patch};
 use matriarch_dcs::{ClusterView, Dcs, Moment, RecordKey};
@@ -23,8 +24,6 @@ use crate::settings::trial::{self, ConfigTrial};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a refused file is tested again. The cause may pass, such as the memory limit of a member.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The name of this work in the list of retries.
-const APPLY: &str = "apply the settings file";
 
 /// The record `matriarch/settings_file`: the file that was applied last.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -58,11 +57,11 @@ pub async fn keep_applying(background: Background, trial: ConfigTrial) {
     let (mut done, mut logged, mut due) = (None, String::new(), Moment::default());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (settings, view, retries) = (background.settings(), background.view(), &background.retries);
+        let (settings, view, problems) = (background.settings(), background.view(), &background.problems);
         let (Some(path), Some(_)) =
             (settings.node.matriarch.settings_file.clone(), background.status().lease)
         else {
-            retries.succeeded(APPLY);
+            problems.clear(Kind::ApplySettingsFile);
             done = None;
             continue;
         };
@@ -81,7 +80,7 @@ pub async fn keep_applying(background: Background, trial: ConfigTrial) {
         };
         let error = match result.await {
             Ok(state) => {
-                retries.succeeded(APPLY);
+                problems.clear(Kind::ApplySettingsFile);
                 (done, logged) = (state, String::new());
                 continue;
             }
@@ -93,11 +92,11 @@ pub async fn keep_applying(background: Background, trial: ConfigTrial) {
             "correct the values of the chart, and run helm upgrade",
         );
         (done, due) = (None, Moment::now() + RETRY_DELAY);
+        problems.note(Kind::ApplySettingsFile, Some(&cause), way_out);
         if error.is::<NotYet>() || error.is::<matriarch_dcs::StoreError>() {
-            retries.state(APPLY, Some(cause), way_out);
             continue;
         }
-        retries.alarm(APPLY, Some(cause.clone()), way_out);
+        problems.escalate(Kind::ApplySettingsFile);
         if std::mem::replace(&mut logged, cause) != logged {
             tracing::error!("the settings file was not applied: {logged}");
         }

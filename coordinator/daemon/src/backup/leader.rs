@@ -9,6 +9,7 @@ use jiff::ZonedDateTime;
 use matriarch_api::backups::{
     AFTER_DAMAGE, AFTER_DAMAGED_PAGES, BackupEntry, BackupVerification, RunningBackupWork,
 };
+use matriarch_api::problem::Kind;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{Lsn, Timeline};
@@ -32,20 +33,20 @@ use super::{
 };
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::{self, Ancestry, PastRestore};
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// Time until the next run, if Postgres cannot be backed up yet.
 const NOT_READY_DELAY: Duration = Duration::from_secs(2);
-/// Names in the list of retries.
-const ARCHIVE: &str = "archive the WAL";
-const GAPS: &str = "close the gaps in the archive after a promotion";
-const DRILL: &str = "pass the restore drill";
-const VERIFY: &str = "pass the verification of the backups";
-const PAGES: &str = "make a backup without damaged pages";
-const SAVE: &str = "save the settings of the cluster with the backups";
-const DUMP: &str = "dump the databases";
 /// All of them.
-pub(super) const RETRIED: [&str; 7] = [ARCHIVE, GAPS, DRILL, VERIFY, PAGES, SAVE, DUMP];
+pub(super) const RETRIED: [Kind; 7] = [
+    Kind::Archive,
+    Kind::CloseGaps,
+    Kind::Drill,
+    Kind::VerifyBackups,
+    Kind::BackupOfDamagedPages,
+    Kind::SaveSettings,
+    Kind::Dump,
+];
 
 /// Time between two comparisons of the server's WAL with the archive.
 const COMPARE_SECONDS: u64 = 600;
@@ -53,7 +54,7 @@ const COMPARE_SECONDS: u64 = 600;
 /// The only obstacle that needs no action of an operator.
 const READ_ONLY: &str = "Postgres does not take writes yet: try again in a minute";
 
-/// A failure that has its own entry in the list of retries, until later work of its kind succeeds.
+/// A failure that has its own entry in the list of problems, until later work of its kind succeeds.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct ReportedFailure(String);
@@ -89,7 +90,7 @@ pub(super) struct LeaderWork<'a> {
     pub backup: &'a BackupConfig,
     pub state: RepositoryState<'a>,
     pub archive_state: &'a watch::Sender<ArchiveKnowledge>,
-    pub retries: &'a Retries,
+    pub problems: &'a Problems,
 }
 
 impl LeaderWork<'_> {
@@ -314,14 +315,12 @@ impl LeaderWork<'_> {
         self.find_skipped_wal(tool, &session, &present, &backups).await.unwrap_or_else(warn);
         let timelines = ClusterTimelines { present, restores };
         let (archived_at, failing) = archiver::status(&session).await?;
-        match &failing {
-            Some(file) => self.retries.failed(
-                ARCHIVE,
-                &format!("archive_command fails for {file}"),
-                "read its error in the Postgres log, and repair the storage before the disk is full",
-            ),
-            None => self.retries.succeeded(ARCHIVE),
-        }
+        let remedy = "read its error in the Postgres log, and repair the storage before the disk is full";
+        self.problems.note(
+            Kind::Archive,
+            failing.as_ref().map(|file| format!("archive_command fails for {file}")),
+            remedy,
+        );
         self.archive_state.send_modify(|knowledge| {
             (knowledge.timelines, knowledge.before_upgrades) = (Some(timelines.clone()), before_upgrades);
         });
@@ -377,15 +376,15 @@ impl LeaderWork<'_> {
 
     /// Reports the last verification, drill and dump, if they have failed.
     fn report_results(&self) {
-        let (known, named) = (self.state.get(), |what| self.state.named(what));
+        let (known, named) = (self.state.get(), |what| self.state.topic(what));
         let failure = |problems: &[String]| (!problems.is_empty()).then(|| problems.join("; "));
-        self.retries.state(&named(VERIFY), known.damage(), AFTER_DAMAGE);
+        self.problems.note(named(Kind::VerifyBackups), known.damage(), AFTER_DAMAGE);
         let drill = known.drill.as_ref().and_then(|drill| failure(&drill.problems));
         let way_out =
             "remove the cause, make a new backup if this one is damaged, and run matriarchctl backup drill";
-        self.retries.state(&named(DRILL), drill.or_else(|| known.late_drill(unix_time())), way_out);
+        self.problems.note(named(Kind::Drill), drill.or_else(|| known.late_drill(unix_time())), way_out);
         let dump = known.dump.filter(|_| self.backup.dump.is_some()).and_then(|dump| failure(&dump.problems));
-        self.retries.alarm(&named(DUMP), dump, "remove the cause, and run matriarchctl backup dump");
+        self.problems.note(named(Kind::Dump), dump, "remove the cause, and run matriarchctl backup dump");
     }
 
     /// Saves the settings of the cluster with the newest backup, if one of the two has changed.
@@ -411,10 +410,10 @@ impl LeaderWork<'_> {
             anyhow::Ok(())
         };
         match saved.await {
-            Ok(()) => self.retries.succeeded(&self.state.named(SAVE)),
+            Ok(()) => self.problems.clear(self.state.topic(Kind::SaveSettings)),
             Err(error) => {
                 let way_out = "fix the reported error; until then --restore-from brings back older settings";
-                self.retries.failed(self.state.named(SAVE), &format!("{error:#}"), way_out);
+                self.problems.note(self.state.topic(Kind::SaveSettings), Some(format!("{error:#}")), way_out);
             }
         }
     }
@@ -432,7 +431,11 @@ impl LeaderWork<'_> {
             self.state.update(|state| state.damaged_pages.clone_from(&known.damaged_pages));
             self.archive_state.send_modify(|known| known.examined = label);
         }
-        self.retries.alarm(&self.state.named(PAGES), known.damaged_pages, AFTER_DAMAGED_PAGES);
+        self.problems.note(
+            self.state.topic(Kind::BackupOfDamagedPages),
+            known.damaged_pages,
+            AFTER_DAMAGED_PAGES,
+        );
     }
 
     /// Publishes when the next drill is due. One of the default schedule is never due without room.
@@ -453,7 +456,7 @@ impl LeaderWork<'_> {
         }
         match archive_gaps::fill(&self.context.settings.paths, self.backup, present, backups).await {
             Ok(lost) => {
-                self.retries.succeeded(GAPS);
+                self.problems.clear(Kind::CloseGaps);
                 if let Some(segment) = &lost {
                     tracing::warn!(
                         "neither the archive nor this server has {segment}, so a new backup is made"
@@ -465,9 +468,9 @@ impl LeaderWork<'_> {
                 });
             }
             Err(error) => {
-                if self.retries.failed_with_new_cause(
-                    GAPS,
-                    &format!("{error:#}"),
+                if self.problems.note(
+                    Kind::CloseGaps,
+                    Some(format!("{error:#}")),
                     "repair the storage; it is tried again automatically",
                 ) {
                     tracing::warn!("the archive may have gaps: {error:#}");

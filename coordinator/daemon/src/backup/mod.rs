@@ -29,8 +29,6 @@ mod target;
 mod tool;
 mod verify_report;
 
-pub use restore_from::RestoreFromArgs;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,22 +36,24 @@ use matriarch_api::backups::{
     BackupCatalog, BackupWork, IN_SECOND, NOT_SET_UP, RestoreRequest, RestoredCopy, RunningBackupWork,
 };
 use matriarch_api::command::CommandReply;
+use matriarch_api::problem::Kind;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::{BackupConfig, ClusterConfig};
 use matriarch_dcs::{Moment, Timeline};
 use matriarch_postgres::run_blocking;
+pub use restore_from::RestoreFromArgs;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::leader::{ArchiveKnowledge, LeaderWork, ReportedFailure};
 use self::ownership::{MarkUse, OtherOwner};
-use self::repository::{OtherCluster, RepositoryState, WrongRepository};
+use self::repository::{OtherCluster, RepositoryState, SECOND, WrongRepository};
 use self::restored_copy::{CopyOrder, ServedCopy, StopRequest};
 use self::target::ClusterTimelines;
 use self::tool::BackupTool;
 use crate::jobs::JobContext;
 use crate::jobs::point_in_time::ReleasedCopy;
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 use crate::service::Service;
 use crate::settings::Settings;
 
@@ -63,12 +63,6 @@ const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 /// Time until the next try after work has failed. A failed backup costs much, so it is repeated less often.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
-/// The name of this work in the list of retries.
-const BACKUP: &str = "make and verify backups";
-/// The name of a state in the same list: this host does not have the repository.
-const REPOSITORY: &str = "use the backup repository";
-/// The name of other work in the same list.
-const CLEAN_UP: &str = "remove the copy of the last drill";
 
 /// The state of the backups, as the REST API shows it. Clones share one state.
 type SharedBackups = watch::Sender<Arc<BackupCatalog>>;
@@ -321,13 +315,13 @@ impl BackupWorker {
     }
 
     /// Begins what is due. Ends it if this node stops being the leader.
-    pub fn begin(&mut self, context: JobContext, retries: &Retries) {
+    pub fn begin(&mut self, context: JobContext, problems: &Problems) {
         self.due = Moment::now() + SCHEDULE_INTERVAL;
         self.take_over_copy(&context.settings);
         let backup = context.settings.postgres.backup.clone();
         let leads = context.lease.state.borrow().leading().is_some();
-        let (retries, requested, changed) =
-            (retries.clone(), self.requested.take(), Arc::clone(&self.settings.1));
+        let (problems, requested, changed) =
+            (problems.clone(), self.requested.take(), Arc::clone(&self.settings.1));
         self.is_requested = requested.is_some();
         let Some(backup) = backup.clone().filter(|_| leads) else {
             let replica_files = from_replica::published_location(&context.settings);
@@ -342,17 +336,17 @@ impl BackupWorker {
             });
             self.archive_state = Default::default();
             self.working.spawn(
-                Service::Backups.pass(retries.clone(), run_as_replica(context, backup, retries, changed)),
+                Service::Backups.pass(problems.clone(), run_as_replica(context, backup, problems, changed)),
             );
             return;
         };
         let (state, knowledge) = (self.state.clone(), self.archive_state.clone());
-        self.working.spawn(Service::Backups.pass(retries.clone(), async move {
-            clean_up(&context.settings, &retries).await;
-            let (context, backup, retries) = (&context, &backup, &retries);
+        self.working.spawn(Service::Backups.pass(problems.clone(), async move {
+            clean_up(&context.settings, &problems).await;
+            let (context, backup, problems) = (&context, &backup, &problems);
             let work = |is_second, archive_state| {
                 let state = RepositoryState { all: &state, is_second };
-                LeaderWork { context, backup, state, archive_state, retries }
+                LeaderWork { context, backup, state, archive_state, problems }
             };
             let [first, second] = &knowledge;
             let run = async {
@@ -385,37 +379,35 @@ async fn wait(context: &JobContext, leads: bool, pause: Duration, changed: &Noti
 }
 
 /// Removes what an interrupted drill has left.
-async fn clean_up(settings: &Settings, retries: &Retries) {
-    match drill::clean_up(settings).await {
-        Ok(()) => retries.succeeded(CLEAN_UP),
-        Err(error) => retries.failed(
-            CLEAN_UP,
-            &format!("{error:#}"),
-            "fix the reported error; it is tried again automatically",
-        ),
-    }
+async fn clean_up(settings: &Settings, problems: &Problems) {
+    problems.note(
+        Kind::RemoveDrill,
+        drill::clean_up(settings).await.err().map(|error| format!("{error:#}")),
+        "fix the reported error; it is tried again automatically",
+    );
 }
 
 /// The work of a member that makes no backups. Returns the time until the next run.
 async fn run_as_replica(
     context: JobContext,
     backup: Option<BackupConfig>,
-    retries: Retries,
+    problems: Problems,
     changed: Arc<Notify>,
 ) -> Duration {
-    clean_up(&context.settings, &retries).await;
+    clean_up(&context.settings, &problems).await;
     // The leader reports problems of the repository.
-    ["", IN_SECOND].iter().for_each(|place| forget_problems(&retries, place));
+    ["", SECOND].iter().for_each(|place| forget_problems(&problems, place));
     let leads = backup.is_none() && context.lease.state.borrow().leading().is_some();
     // A replica fetches WAL from the archive. It may become the leader at any time.
     let prepared = match &backup {
         Some(backup) => BackupTool::prepare(&context.settings, backup, false).await.map(drop),
         None => Ok(()),
     };
-    match prepared {
-        Ok(()) => retries.succeeded(BACKUP),
-        Err(error) => retries.failed(BACKUP, &format!("{error:#}"), "correct the backup section"),
-    }
+    problems.note(
+        Kind::Backup,
+        prepared.err().map(|error| format!("{error:#}")),
+        "correct the backup section",
+    );
     let paths = context.settings.paths.clone();
     let is_closed = run_blocking(move || Ok(archive_gate::is_closed(&paths))).await.unwrap_or_default();
     if let Some(backup) = backup.as_ref().filter(|_| is_closed)
@@ -426,10 +418,10 @@ async fn run_as_replica(
     wait(&context, leads, SCHEDULE_INTERVAL, &changed).await
 }
 
-/// Removes what a leader has reported about a repository from the list of retries.
-fn forget_problems(retries: &Retries, place: &str) {
-    leader::RETRIED.iter().chain([&REPOSITORY]).for_each(|what| retries.succeeded(&format!("{what}{place}")));
-    retries.succeeded(&format!("{BACKUP}{IN_SECOND}"));
+/// Removes what a leader has reported about a repository from the list of problems.
+fn forget_problems(problems: &Problems, place: &str) {
+    leader::RETRIED.iter().chain([&Kind::UseRepository]).for_each(|kind| problems.clear(kind.of(place)));
+    problems.clear(Kind::Backup.of(SECOND));
 }
 
 /// Does the work of the leader in each repository. One that fails does not stop the other. Returns the time until the
@@ -445,7 +437,7 @@ async fn run_as_leader(
         if first.backup.second.is_none() {
             update_state(state, |state| state.second = None);
             second.archive_state.send_replace(ArchiveKnowledge::default());
-            forget_problems(first.retries, IN_SECOND);
+            forget_problems(first.problems, SECOND);
             return (pause, why);
         }
         // An operator who has asked for a dump does not wait for scheduled backups.
@@ -469,10 +461,10 @@ async fn run_as_leader(
     pause
 }
 
-/// Puts the result of a run into the list of retries. Returns the time until the next run, and the error.
+/// Puts the result of a run into the list of problems. Returns the time until the next run, and the error.
 fn report(work: &LeaderWork<'_>, done: anyhow::Result<Duration>) -> (Duration, Option<String>) {
-    let (retries, [backup, repository]) =
-        (work.retries, [BACKUP, REPOSITORY].map(|what| work.state.named(what)));
+    let (problems, [backup, repository]) =
+        (work.problems, [Kind::Backup, Kind::UseRepository].map(|what| work.state.topic(what)));
     let why = done.as_ref().err().map(|error| format!("{error:#}"));
     why.iter().for_each(|why| tracing::error!("{}: {why}", work.state.named("backups")));
     let way_out = "run matriarchctl backup check after the repair";
@@ -481,12 +473,12 @@ fn report(work: &LeaderWork<'_>, done: anyhow::Result<Duration>) -> (Duration, O
         Err(error)
             if error.is::<WrongRepository>() || error.is::<OtherCluster>() || error.is::<OtherOwner>() =>
         {
-            retries.alarm(&repository, why.clone(), way_out);
+            problems.note(repository, why.clone(), way_out);
         }
         Err(error) if !error.is::<ReportedFailure>() => {
-            retries.failed(backup, &format!("{error:#}"), way_out);
+            problems.note(backup, Some(format!("{error:#}")), way_out);
         }
-        _ => [backup, repository].iter().for_each(|what| retries.succeeded(what)),
+        _ => [backup, repository].into_iter().for_each(|what| problems.clear(what)),
     }
     let pause = match done {
         Ok(pause) => pause,

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 use matriarch_api::backups::{BackupCatalog, BackupEntry, IN_SECOND};
+use matriarch_api::problem::Kind;
+use matriarch_api::problem::Topic;
 use matriarch_config::BackupConfig;
 use matriarch_dcs::{Dcs, RecordKey, SystemId};
 
@@ -38,11 +40,19 @@ impl RepositoryState<'_> {
         });
     }
 
+    /// Names a problem of this repository.
+    pub(super) fn topic(self, kind: Kind) -> Topic {
+        kind.of(if self.is_second { SECOND } else { "" })
+    }
+
     /// Adds the words for this repository to a text.
     pub(super) fn named(self, text: &str) -> String {
         format!("{text}{}", if self.is_second { IN_SECOND } else { "" })
     }
 }
+
+/// The subject of its problems.
+pub(super) const SECOND: &str = "the second repository";
 
 /// The repositories in which this cluster has made backups. The value is the end of the newest
 /// backup, in seconds since 1970, or 0 if there was none yet.

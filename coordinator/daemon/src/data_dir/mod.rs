@@ -28,10 +28,15 @@ pub mod upgrade;
 mod wal_backup;
 pub mod wal_space;
 
+use std::io;
+use std::path::PathBuf;
+
 pub use cluster_lock::LockAttempt;
 pub use exchange::{
     PendingCopy, cannot_be_exchanged, end_earlier_attempts, exchange, mark_as_replaced, prepare,
 };
+use matriarch_core::data_dir::{PurgeObstacle, RemovalRefusal};
+use matriarch_postgres::process::ProcessError;
 pub use new_copy::{NewDataDir, create_empty, discard_leftovers, install, is_empty};
 pub use outside_parts::{free_places, movable_places};
 pub use permit::{
@@ -43,12 +48,6 @@ pub use rename::{can_exchange, device_of, free_space, identity, same_file_system
 pub use restore_mark::RestoreMark;
 pub use test_hooks::reached;
 pub use wal_backup::{WalBackup, out_of_reach, resume, save};
-
-use std::io;
-use std::path::PathBuf;
-
-use matriarch_core::data_dir::{PurgeObstacle, RemovalRefusal};
-use matriarch_postgres::process::ProcessError;
 
 /// Why a directory was not moved or deleted.
 #[derive(Debug, thiserror::Error)]
@@ -147,10 +146,10 @@ pub(crate) mod tests {
         RemovalSettings, WalEvidence,
     };
     use matriarch_dcs::{ClusterKeys, Dcs, Epoch, Initialize, Lsn, MemoryStore, Moment, SystemId, Timeline};
+    use matriarch_postgres::{FoundProcesses, Paths, Stopped, process};
 
     use super::new_copy::is_empty;
     use super::*;
-    use matriarch_postgres::{FoundProcesses, Paths, Stopped, process};
 
     pub(crate) fn stopped(paths: &Paths) -> Stopped {
         match process::find(paths).unwrap() {

@@ -149,10 +149,11 @@ fn is_wal_file(name: &str) -> bool {
 mod tests {
     use std::os::unix::fs::symlink;
 
+    use matriarch_postgres::paths::{NOTE, note_places};
+
     use super::*;
     use crate::data_dir::tests::directory;
     use crate::data_dir::{create_empty, list};
-    use matriarch_postgres::paths::{NOTE, note_places};
 
     /// Creates a data directory with WAL and a tablespace elsewhere, writes the notes, and then
     /// loses it.

@@ -344,11 +344,11 @@ mod tests {
     use matriarch_config::NodeName;
     use matriarch_core::data_dir::RemovalRefusal;
     use matriarch_dcs::{Lsn, SystemId, Timeline};
+    use matriarch_postgres::paths::outside_links;
 
     use super::*;
     use crate::data_dir::tests::{cluster_lock, directory, request as retirement, stopped};
     use crate::data_dir::{list, removal_permit as to_retire, retire};
-    use matriarch_postgres::paths::outside_links;
 
     /// Creates a retired data directory with a tablespace elsewhere.
     fn retired() -> (tempfile::TempDir, Paths, PathBuf) {

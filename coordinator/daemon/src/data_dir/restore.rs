@@ -232,11 +232,12 @@ pub(super) fn remove_entry(entry: &Path) -> Result<(), DataDirError> {
 mod tests {
     use std::fs;
 
+    use matriarch_postgres::unfinished::UnfinishedWork;
+
     use super::*;
     use crate::data_dir::rename::{exchange, rename};
     use crate::data_dir::tests::{directory, make, request, stopped};
     use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
-    use matriarch_postgres::unfinished::UnfinishedWork;
 
     /// Creates a data directory, moves it into the quarantine, and creates another one at its path.
     fn replaced() -> (tempfile::TempDir, Paths, PathBuf) {
@@ -334,12 +335,13 @@ mod restore_parts_tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
+    use matriarch_postgres::unfinished::UnfinishedWork;
+
     use super::*;
     use crate::data_dir::quarantine::{make_private, plan_moves_to_entry};
     use crate::data_dir::restore::restore;
     use crate::data_dir::tests::{directory, make, request, stopped};
     use crate::data_dir::{complete_interrupted, list, removal_permit, retire};
-    use matriarch_postgres::unfinished::UnfinishedWork;
 
     const PARTS: [(&str, &str); 2] = [("pg_tblspc/16400", "space"), ("pg_wal", "log")];
 

@@ -439,11 +439,12 @@ async fn command_free(line: Option<&str>, name: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use matriarch_postgres::unfinished::UnfinishedMark;
+
     use super::*;
     use crate::data_dir::list;
     use crate::data_dir::quarantine::UnfinishedEntry;
     use crate::data_dir::tests::directory;
-    use matriarch_postgres::unfinished::UnfinishedMark;
 
     fn subject(paths: &Paths) -> SnapshotSource {
         SnapshotSource { paths: paths.clone(), quarantine: paths.beside(".quarantine"), command: None }

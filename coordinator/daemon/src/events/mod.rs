@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
+use matriarch_api::problem::Kind;
 use matriarch_api::status::NodeStatus;
 use matriarch_config::{Hooks, NodeName};
 use matriarch_core::data_dir::approval::ApprovalRequest;
@@ -27,7 +28,7 @@ use tokio::task::JoinSet;
 use crate::data_dir::approvals;
 use crate::events::last_leader::{LastLeader, Outage};
 use crate::events::queue::{ClusterEvent, EventQueue, EventReceiver};
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 use crate::settings::Settings;
 
 /// Longest time between two checks. Requests for an approval are in a file, so they must be polled.
@@ -160,16 +161,16 @@ impl Events {
     }
 
     /// Reports an outage while the daemon waits for the store at its start. The main loop reports its end.
-    pub async fn run_without_store(settings: &Settings, writes: WriteState, retries: Retries) {
+    pub async fn run_without_store(settings: &Settings, writes: WriteState, problems: Problems) {
         let status = NodeStatus::unknown(settings.node.scope.clone(), settings.node.name.clone());
         let (events, no_view) = (Self::default(), watch::Sender::default());
         events.note(settings, &status);
         events.note_writes(writes);
-        events.run(no_view.subscribe(), settings.paths.clone(), retries).await;
+        events.run(no_view.subscribe(), settings.paths.clone(), problems).await;
     }
 
     /// Runs as long as the daemon.
-    pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, retries: Retries) {
+    pub async fn run(self, mut seen: watch::Receiver<WatchedView>, paths: Paths, problems: Problems) {
         self.last_leader.send_modify(|last| last.is_starting = true);
         let mut changes = self.local.subscribe();
         let mut dispatcher: Option<EventDispatcher> = None;
@@ -182,7 +183,7 @@ impl Events {
             }
             let wake = if is_on {
                 let dispatcher = dispatcher
-                    .get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, retries.clone()));
+                    .get_or_insert_with(|| EventDispatcher::open(&paths, &local.scope, problems.clone()));
                 let waiting = waiting_approvals(&paths).await;
                 dispatcher.check_for_events(
                     &local,
@@ -231,16 +232,16 @@ struct EventDispatcher {
     save_at: Moment,
     saving: JoinSet<io::Result<()>>,
     sending: JoinSet<(EventReceiver, String, Result<(), String>)>,
-    retries: Retries,
+    problems: Problems,
 }
 
 impl EventDispatcher {
-    fn open(paths: &Paths, scope: &str, retries: Retries) -> Self {
+    fn open(paths: &Paths, scope: &str, problems: Problems) -> Self {
         let file = paths.beside(".events");
         let events = EventQueue::load(&file, scope);
         let (saving, sending) = (JoinSet::new(), JoinSet::new());
         let (saved, save_at) = (Vec::new(), Moment::default());
-        Self { file, queue: events, saved, save_at, saving, sending, retries }
+        Self { file, queue: events, saved, save_at, saving, sending, problems }
     }
 
     /// Finds new events, saves them, and begins to send what is due.
@@ -272,22 +273,19 @@ impl EventDispatcher {
     async fn wait_for_task(&mut self) {
         tokio::select! {
             Some(written) = self.saving.join_next() => {
-                let what = "save the events that were not sent yet";
+                let what = Kind::SaveEvents;
                 match written.map_err(io::Error::other).flatten() {
-                    Ok(()) => self.retries.succeeded(what),
+                    Ok(()) => self.problems.clear(what),
                     Err(error) => {
                         self.saved.clear();
                         self.save_at = Moment::now() + MAX_CHECK_INTERVAL;
-                        self.retries.failed(what, &error, "free up space beside the data directory");
+                        self.problems.note(what, Some(&error), "free up space beside the data directory");
                     }
                 }
             }
             Some(Ok((destination, id, done))) = self.sending.join_next() => {
-                let what = destination.retry_name();
-                match &done {
-                    Ok(()) => self.retries.succeeded(what),
-                    Err(error) => self.retries.failed(what, error, "correct it, then run matriarchctl reload"),
-                }
+                let what = destination.topic();
+                self.problems.note(what, done.as_ref().err(), "correct it, then run matriarchctl reload");
                 self.queue.note_attempt(destination, &id, done, Moment::now());
             }
             else => std::future::pending().await,

@@ -6,6 +6,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
+use matriarch_api::problem::Topic;
 use matriarch_api::wall_clock;
 use matriarch_config::{Hooks, NodeName};
 use matriarch_core::data_dir::approval::ApprovalRequest;
@@ -48,12 +50,12 @@ impl EventReceiver {
         }
     }
 
-    /// The name of this work in the list of retries.
-    pub fn retry_name(self) -> &'static str {
-        match self {
-            Self::Command => "send events to matriarch.event_command",
-            Self::Webhook => "send events to matriarch.event_webhook",
-        }
+    /// The name of this work in the list of problems.
+    pub fn topic(self) -> Topic {
+        Kind::SendEvents.of(match self {
+            Self::Command => "matriarch.event_command",
+            Self::Webhook => "matriarch.event_webhook",
+        })
     }
 }
 
@@ -172,8 +174,9 @@ impl EventQueue {
             tracing::info!("event {}: {}", event.event, event.text);
             // Do not send a receiver the event about its own failure.
             let about = event.details.get("what").and_then(Value::as_str);
-            for destination in
-                EventReceiver::ALL.into_iter().filter(|destination| about != Some(destination.retry_name()))
+            for destination in EventReceiver::ALL
+                .into_iter()
+                .filter(|destination| about != Some(&destination.topic().work()))
             {
                 self.add(destination, &event);
             }
@@ -597,7 +600,7 @@ mod tests {
         let problem = || ("refused".to_owned(), "correct it".to_owned());
         let mut both = local(false, 1);
         both.hooks.event_webhook = Some("http://127.0.0.1:1".to_owned());
-        both.problems.insert(EventReceiver::Webhook.retry_name().to_owned(), problem());
+        both.problems.insert(EventReceiver::Webhook.topic().work(), problem());
         book.add_changes(&both, None, &[], None, at(0));
         assert_eq!(book.waiting.keys().copied().collect::<Vec<_>>(), [EventReceiver::Command]);
         for number in 0..MAX_WAITING {

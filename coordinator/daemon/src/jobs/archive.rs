@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use matriarch_api::problem::Kind;
 use matriarch_config::{VersionFeature, quantity};
 use matriarch_core::Upstream;
 use matriarch_dcs::{Lsn, Timeline};
@@ -42,11 +43,6 @@ pub async fn setting(context: &JobContext, name: &str) -> Option<String> {
     let configured = own.parameters.get(name).or_else(|| own.recovery.standby.get(name));
     read_parameter(&context.settings.paths, name).await.or_else(|| configured.cloned())
 }
-
-/// Name of this work in the list of failed tasks.
-const CATCH_UP: &str = "archive what this server wrote as the leader";
-/// Name of the problem that the archive has a gap.
-const NO_GAP: &str = "keep the archive free of gaps";
 
 /// The parameter that limits how much WAL Postgres keeps.
 const WAL_KEEP_SIZE: &str = "wal_keep_size";
@@ -108,21 +104,25 @@ pub type ArchiveBacklog = Vec<String>;
 /// that, and the archive would have a gap that no restore can pass. Returns the remaining files, and
 /// true if the archive has just taken the last one.
 pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -> (ArchiveBacklog, bool) {
-    let retries = &context.retries;
+    let problems = &context.problems;
     let paths = context.settings.paths.clone();
     let (list_paths, signal_paths) = (paths.clone(), paths.clone());
     let is_standby = move || signal_paths.standby_signal().exists();
     let mut waiting = match run_blocking(move || unarchived(&list_paths)).await {
         Ok(waiting) => waiting,
         Err(error) => {
-            retries.failed(CATCH_UP, &error, "fix this error in pg_wal; it is tried again automatically");
+            problems.note(
+                Kind::ArchiveBacklog,
+                Some(&error),
+                "fix this error in pg_wal; it is tried again automatically",
+            );
             return (before, false);
         }
     };
     // With `always`, Postgres archives on a standby itself.
     let idle = !is_standby() || (waiting.is_empty() && before.is_empty());
     if idle || setting(context, "archive_mode").await.as_deref() != Some("on") {
-        retries.succeeded(CATCH_UP);
+        problems.clear(Kind::ArchiveBacklog);
         return (ArchiveBacklog::new(), false);
     }
     let dropped = DroppedWal::read(context).await;
@@ -138,7 +138,7 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
         });
         let way_out = "switch over to this member, which then archives them; or copy them from pg_wal into the archive, \
                        and rename their files in pg_wal/archive_status from .ready to .done";
-        retries.state(CATCH_UP, cause, way_out);
+        problems.note(Kind::ArchiveBacklog, cause, way_out);
         let is_done = waiting.is_empty();
         return (waiting, is_done);
     };
@@ -148,8 +148,8 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
         tracing::error!(
             "the archive has a gap that no restore can get past: {what}. Take a new base backup now"
         );
-        retries.state(
-            NO_GAP,
+        problems.note(
+            Kind::ArchiveGap,
             Some(what),
             "take a new base backup; restarting the daemon clears this message",
         );
@@ -161,7 +161,7 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
                 tracing::info!("archived what this server wrote as the leader: {}", waiting.join(", "));
             }
             wal_space::remove_archived(&paths, Lsn(u64::MAX)).await;
-            retries.succeeded(CATCH_UP);
+            problems.clear(Kind::ArchiveBacklog);
             (left, true)
         }
         Ok(left) => {
@@ -172,15 +172,19 @@ pub async fn archive_backlog(context: &JobContext, mut before: ArchiveBacklog) -
                     "{what}, which this server wrote as the leader: until it succeeds the archive has a gap"
                 );
             }
-            retries.failed(
-                CATCH_UP,
-                &what,
+            problems.note(
+                Kind::ArchiveBacklog,
+                Some(&what),
                 "correct archive_command or its target; it is tried again automatically",
             );
             (left, false)
         }
         Err(error) => {
-            retries.failed(CATCH_UP, &error, "fix this error in pg_wal; it is tried again automatically");
+            problems.note(
+                Kind::ArchiveBacklog,
+                Some(&error),
+                "fix this error in pg_wal; it is tried again automatically",
+            );
             (waiting, false)
         }
     }
@@ -594,8 +598,9 @@ pub fn shell(paths: &Paths, command: &str, segment: &str, path: &str) -> Program
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use matriarch_postgres::unfinished::UnfinishedMark;
+
+    use super::*;
 
     #[test]
     fn a_torn_segment_is_not_restored_and_everything_else_is() {

@@ -24,11 +24,10 @@ pub(crate) mod upgrade;
 mod wal_senders;
 mod watch_archive_command;
 
-pub use evidence::record_in_store;
-
 use std::pin::Pin;
 use std::sync::Arc;
 
+pub use evidence::record_in_store;
 use matriarch_api::client::RestClient;
 use matriarch_core::{Job, JobOutcome, RemovalReason, Task, Upstream};
 use matriarch_dcs::{ClusterView, Dcs, Moment, RecordKey};
@@ -40,8 +39,8 @@ use tokio::task::JoinSet;
 
 use crate::instance::disk_probe::DiskProbe;
 use crate::lease::LeaseHandle;
-use crate::log::retries::Retries;
 use crate::pgbouncer::{OpenTransactions, PgBouncers};
+use crate::problems::Problems;
 use crate::settings::Settings;
 
 /// A check of the backups, which use the jobs themselves.
@@ -89,7 +88,7 @@ pub struct JobContext {
     /// True if clients must wait for the test of this new primary.
     pub untested: bool,
     /// The list of failing work, which `matriarchctl why` shows.
-    pub retries: Retries,
+    pub problems: Problems,
     /// Notices a disk that hangs.
     pub disk_probe: DiskProbe,
     /// What is known about the data pages.

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
+use matriarch_api::problem::Topic;
 use matriarch_core::data_dir::PurgeAuthorization;
 use matriarch_core::data_dir::approval::ApprovalLevel;
 use matriarch_dcs::{Moment, Timeline};
@@ -17,7 +19,7 @@ use crate::data_dir::purge;
 use crate::jobs::archive::ArchiveBacklog;
 use crate::jobs::purge::PurgeOrder;
 use crate::jobs::{JobContext, archive, purge as purge_job};
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// Maximum size of the Postgres log beside the data directory, in bytes. Then it is rotated, and
 /// one old file is kept.
@@ -143,7 +145,7 @@ impl QuarantineWorker {
     }
 
     /// Starts a task.
-    pub fn begin(&mut self, quarantine_task: QuarantineTask, context: JobContext, retries: &Retries) {
+    pub fn begin(&mut self, quarantine_task: QuarantineTask, context: JobContext, problems: &Problems) {
         match quarantine_task {
             QuarantineTask::RequiredApproval { entry, answer } => {
                 self.open.spawn(async move {
@@ -162,8 +164,8 @@ impl QuarantineWorker {
                 });
             }
             QuarantineTask::Round if self.round.is_empty() => {
-                let (memory, retries) = (self.memory.clone(), retries.clone());
-                self.round.spawn(async move { run_round(&context, memory, &retries).await });
+                let (memory, problems) = (self.memory.clone(), problems.clone());
+                self.round.spawn(async move { run_round(&context, memory, &problems).await });
             }
             QuarantineTask::Archive if self.archiving.is_empty() => {
                 let (before, filled) = (self.backlog.clone(), self.filled);
@@ -179,43 +181,33 @@ impl QuarantineWorker {
     }
 }
 
-/// Names of this work in the list of retries, with what the operator can do.
-const ROTATE_LOG: (&str, &str) = (
-    "keep the Postgres startup log small",
-    "free up space there, or make matriarch's user the owner of the file",
-);
-const READ: (&str, &str) =
-    ("read the quarantine", "make matriarch's user the owner of matriarch.quarantine_dir and its contents");
-const RESUME: (&str, &str) =
-    ("finish freeing old data directories", "fix this quarantine error, or remove that directory");
-const SPACE: (&str, &str) = (
-    "keep matriarch.min_free_space free beside the old data directories",
-    "free up space, for example with matriarchctl quarantine list and purge",
-);
+/// Problems, with what the operator can do.
+const ROTATE_LOG: (Kind, &str) =
+    (Kind::RotateLog, "free up space there, or make matriarch's user the owner of the file");
+const READ: (Kind, &str) =
+    (Kind::ReadQuarantine, "make matriarch's user the owner of matriarch.quarantine_dir and its contents");
+const RESUME: (Kind, &str) = (Kind::ResumePurge, "fix this quarantine error, or remove that directory");
+const SPACE: (Kind, &str) =
+    (Kind::QuarantineSpace, "free up space, for example with matriarchctl quarantine list and purge");
 
 /// Notes the result of one part of the maintenance. Logs an error when it is new.
-fn note(retries: &Retries, (what, way_out): (&str, &str), failure: Option<String>) {
-    match failure {
-        None => retries.succeeded(what),
-        Some(why) => {
-            if retries.failed_with_new_cause(what, &why, way_out) {
-                tracing::warn!("could not {what}: {why}; {way_out}");
-            }
-        }
+fn note(problems: &Problems, (kind, way_out): (Kind, &str), failure: Option<String>) {
+    if problems.note(kind, failure.as_ref(), way_out) {
+        tracing::warn!("could not {}: {}; {way_out}", Topic::from(kind).work(), failure.unwrap_or_default());
     }
 }
 
-async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Retries) -> WorkerMemory {
-    resume_deletions(context, retries).await;
+async fn run_round(context: &JobContext, mut memory: WorkerMemory, problems: &Problems) -> WorkerMemory {
+    resume_deletions(context, problems).await;
     if test_backup(context).await {
         // Try failed deletions again at once, because the tested backup counts as one more copy.
         memory.failed_purges.clear();
     }
-    memory.space_warned = watch_space(context, memory.space_warned, retries).await;
+    memory.space_warned = watch_space(context, memory.space_warned, problems).await;
     let log = context.settings.paths.log.clone();
     let rotated = run_blocking(move || files::rotate_log(&log, MAX_LOG_SIZE)).await;
     note(
-        retries,
+        problems,
         ROTATE_LOG,
         rotated.err().map(|error| format!("{}: {error}", context.settings.paths.log.display())),
     );
@@ -237,18 +229,18 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
     let (old, surplus) = match read.await {
         Ok((sizes, old, surplus)) => {
             memory.sizes = sizes;
-            note(retries, READ, None);
+            note(problems, READ, None);
             (old, surplus)
         }
         Err(error) => {
-            note(retries, READ, Some(error.to_string()));
+            note(problems, READ, Some(error.to_string()));
             return memory;
         }
     };
     memory.failed_purges.retain(|entry, _| {
         let stays = old.contains(entry) || surplus.contains(entry);
         if !stays {
-            retries.succeeded(&retry_name(entry));
+            problems.clear(Kind::Purge.of(&entry));
         }
         stays
     });
@@ -262,7 +254,7 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
             continue;
         }
         match purge_expired(context, &entry, retention).await {
-            Ok(()) => retries.succeeded(&retry_name(&entry)),
+            Ok(()) => problems.clear(Kind::Purge.of(&entry)),
             Err(error) => {
                 let error = format!("{error:#}");
                 // The pause begins short and doubles, because a server that was just copied or restored
@@ -277,17 +269,12 @@ async fn run_round(context: &JobContext, mut memory: WorkerMemory, retries: &Ret
                 let is_due = retention > Duration::ZERO;
                 let way_out =
                     "see matriarchctl quarantine show, and free it with matriarchctl quarantine purge";
-                retries.state(&retry_name(&entry), is_due.then_some(error), way_out);
+                problems.note(Kind::Purge.of(&entry), is_due.then_some(error), way_out);
                 memory.failed_purges.insert(entry, (first, now + pause));
             }
         }
     }
     memory
-}
-
-/// Names the deletion of an entry in the list of retries.
-fn retry_name(entry: &str) -> String {
-    format!("free the old data directory {entry}")
 }
 
 /// Deletes an entry that is old enough or was replaced by a newer one, if other members have all
@@ -317,7 +304,7 @@ async fn purge_expired(context: &JobContext, entry: &str, retention: Duration) -
 
 /// Logs once when disk space is short, and once when it is sufficient again. Entries with
 /// unique data are not deleted because of it.
-async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries) -> bool {
+async fn watch_space(context: &JobContext, space_warned: bool, problems: &Problems) -> bool {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let wanted = context.settings.postgres.matriarch.min_free_space;
     let Ok((free, has_entries)) = run_blocking(move || {
@@ -331,7 +318,7 @@ async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries
         return space_warned;
     };
     let is_short = free < wanted && has_entries;
-    retries.state(SPACE.0, is_short.then(|| format!("only {free} bytes are free")), SPACE.1);
+    problems.note(SPACE.0, is_short.then(|| format!("only {free} bytes are free")), SPACE.1);
     if is_short && !space_warned {
         tracing::error!(
             "only {free} bytes are free for the quarantine, and matriarch.min_free_space is {wanted}: free \
@@ -344,16 +331,16 @@ async fn watch_space(context: &JobContext, space_warned: bool, retries: &Retries
 }
 
 /// Completes deletions that were interrupted.
-async fn resume_deletions(context: &JobContext, retries: &Retries) {
+async fn resume_deletions(context: &JobContext, problems: &Problems) {
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     let (gone, failed) = match run_blocking(move || Ok(purge::resume(&quarantine))).await {
         Ok(done) => done,
-        Err(error) => return note(retries, RESUME, Some(error.to_string())),
+        Err(error) => return note(problems, RESUME, Some(error.to_string())),
     };
     for entry in gone {
         purge_job::audit_resumed(context, &entry).await;
     }
-    note(retries, RESUME, failed.first().map(ToString::to_string));
+    note(problems, RESUME, failed.first().map(ToString::to_string));
 }
 
 /// Notes that the data directory was restored from a backup, and that no server has run on it yet.

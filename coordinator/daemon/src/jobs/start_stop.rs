@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use matriarch_api::problem::Kind;
 use matriarch_core::{StopMode, Upstream};
 use matriarch_dcs::{Epoch, Lsn, Timeline};
 use matriarch_os::operator_command;
@@ -176,9 +177,7 @@ async fn start(
     wait: Duration,
     closed: bool,
 ) -> anyhow::Result<JobEffect> {
-    const NEW_SETTINGS: &str =
-        "start Postgres with the current settings, so it runs with those of its last start";
-    context.retries.succeeded(NEW_SETTINGS);
+    context.problems.clear(Kind::StartWithSettings);
     let error = match start_with(context, stopped, role, conf, epoch, wait, closed).await {
         Err(error) if matches!(error.downcast_ref(), Some(RunError::Ended { .. })) => error,
         started => return started,
@@ -196,7 +195,7 @@ async fn start(
                  them with matriarchctl edit-config. {error:#}"
             );
             let way_out = "correct them in this node's file or with matriarchctl edit-config; this message clears at the next restart of this member";
-            context.retries.state(NEW_SETTINGS, Some(format!("{error:#}")), way_out);
+            context.problems.note(Kind::StartWithSettings, Some(format!("{error:#}")), way_out);
             Ok(effect)
         }
         // The new settings were not the cause.

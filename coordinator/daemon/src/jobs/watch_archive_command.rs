@@ -2,14 +2,12 @@
 //! `backup`, the folder `backup` does the same.
 
 use anyhow::ensure;
+use matriarch_api::problem::Kind;
 use matriarch_dcs::Timeline;
 use matriarch_postgres::{PostgresSession, controldata, files, replication, run_blocking, waldump};
 
 use super::{JobContext, archive};
 
-/// Names in the list of retries.
-const ARCHIVE: &str = "archive the WAL of this primary";
-const GAP: &str = "archive the WAL that the lost leader had not archived";
 /// The folder in `pg_wal` for the copy of a segment, while it is archived. A checkpoint could recycle the
 /// segment itself. The copy has the name of the segment, because pgBackRest and WAL-G get only `%p`.
 const COPIES: &str = "matriarch.segments";
@@ -22,12 +20,20 @@ pub async fn check(context: &JobContext, filled: Timeline) -> Timeline {
     let leads =
         context.lease.state.borrow().leading().is_some() && context.settings.postgres.backup.is_none();
     let Some(session) = context.session.as_deref().filter(|_| leads) else {
-        [ARCHIVE, GAP].iter().for_each(|what| context.retries.succeeded(what));
+        [Kind::ArchiveCommand, Kind::ArchiveOfLostLeader]
+            .into_iter()
+            .for_each(|what| context.problems.clear(what));
         return filled;
     };
     let way_out = "read its error in the Postgres log, and repair the storage before the disk is full";
     match failing_file(context, session).await {
-        Ok(file) => context.retries.state(ARCHIVE, file.map(|file| format!("it fails for {file}")), way_out),
+        Ok(file) => {
+            _ = context.problems.note(
+                Kind::ArchiveCommand,
+                file.map(|file| format!("it fails for {file}")),
+                way_out,
+            )
+        }
         Err(error) => tracing::debug!("the state of the archiver is not known: {error:#}"),
     }
     // An old leader that runs archives its WAL itself.
@@ -35,18 +41,18 @@ pub async fn check(context: &JobContext, filled: Timeline) -> Timeline {
         context.view.members.keys().any(|name| matriarch_core::slot_name(name.as_str()) == **slot)
     };
     if context.view.status.retain_slots.iter().all(is_listed) {
-        context.retries.succeeded(GAP);
+        context.problems.clear(Kind::ArchiveOfLostLeader);
         return filled;
     }
     match close_gap(context, session, filled).await {
         Ok(filled) => {
-            context.retries.succeeded(GAP);
+            context.problems.clear(Kind::ArchiveOfLostLeader);
             filled
         }
         Err(error) => {
-            context.retries.failed(
-                GAP,
-                &format!("{error:#}"),
+            context.problems.note(
+                Kind::ArchiveOfLostLeader,
+                Some(format!("{error:#}")),
                 "repair the archive, or make a new base backup",
             );
             filled

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use matriarch_api::problem::Kind;
 use matriarch_api::wall_clock;
 use matriarch_config::{Keyring, NodeConfig, Secret, read_password};
 use matriarch_core::operation;
@@ -25,8 +26,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(120);
 const MAX_REPLACED: usize = 400;
 /// In the place of a user in the record of the operation.
 const REQUESTER: &str = "matriarch.password_dir";
-/// The name of this work in the list of retries.
-const CHANGE: &str = "use the passwords of matriarch.password_dir";
 
 /// A password that the cluster does not use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,13 +84,11 @@ pub async fn keep_applying(background: Background) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let settings = background.settings();
         if settings.node.matriarch.password_dir.is_none() || background.status().lease.is_none() {
-            background.retries.succeeded(CHANGE);
+            background.problems.clear(Kind::UsePasswordDirectory);
         } else if background.view().open_operation().is_none() {
             let cause = begin_change(&background, &mut tried).await.err().map(|error| format!("{error:#}"));
             let way_out = "correct that; the cluster keeps its passwords until then";
-            if background.retries.alarm(CHANGE, cause.clone(), way_out) {
-                tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-            }
+            background.problems.note(Kind::UsePasswordDirectory, cause, way_out);
         }
     }
 }

@@ -12,13 +12,15 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use matriarch_api::health;
+use matriarch_api::problem::Kind;
+use matriarch_api::problem::Topic;
 use matriarch_api::status::NodeStatus;
 use matriarch_config::{NodeConfig, NodeName};
 use matriarch_dcs::{ClusterView, Dcs, Moment, WatchedView};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// The first pods are the members of the embedded store. The others are its clients.
 pub const VOTERS: u64 = 3;
@@ -34,10 +36,6 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Pause after a failure, and before each change that writers do not wait for. kube-proxy applies one change a second,
 /// and that should be the new primary.
 const DELAY: Duration = Duration::from_secs(2);
-/// Names of this work in the list of retries.
-const ROUTE: &str = "update the Kubernetes Services";
-const SCALE: &str = "run with enough pods";
-const WAIT: &str = "elect a leader without the pods that were scaled down";
 
 /// Returns the number at the end of a pod's name.
 pub fn ordinal(set: &str, pod: &str) -> Option<u64> {
@@ -87,16 +85,14 @@ impl Objects {
     }
 
     /// Returns `replicas`, and reports if they are too few.
-    async fn replicas(&self, retries: &Retries) -> anyhow::Result<u64> {
+    async fn replicas(&self, problems: &Problems) -> anyhow::Result<u64> {
         let scale = self.sets.get_subresource("scale", &self.set).await?;
         let replicas = scale.data.pointer("/spec/replicas").and_then(Value::as_u64).unwrap_or_default();
         let cause = format!(
             "the StatefulSet has replicas: {replicas}, and the first start and a failover need {VOTERS}"
         );
         let way_out = format!("scale it to {VOTERS} pods (members in the values of the chart)");
-        if retries.alarm(SCALE, (1..VOTERS).contains(&replicas).then(|| cause.clone()), &way_out) {
-            tracing::error!("{cause}: {way_out}");
-        }
+        problems.note(Kind::TooFewPods, (1..VOTERS).contains(&replicas).then(|| cause.clone()), &way_out);
         Ok(replicas)
     }
 
@@ -118,15 +114,15 @@ impl Objects {
 
 /// Runs requests with a deadline, and logs each new cause of a failure. Returns true for success.
 async fn attempt<T>(
-    retries: &Retries,
-    what: &str,
+    problems: &Problems,
+    what: Kind,
     requests: impl Future<Output = anyhow::Result<T>>,
 ) -> bool {
     let done = tokio::time::timeout(TIMEOUT, requests)
         .await
         .unwrap_or_else(|_| Err(anyhow!("no answer in {TIMEOUT:?}")));
     let Err(error) = done else {
-        retries.succeeded(what);
+        problems.clear(what);
         return true;
     };
     let (cause, way_out) = match error.downcast_ref() {
@@ -135,17 +131,17 @@ async fn attempt<T>(
         }
         _ => (error.root_cause().to_string(), "check the API server if this persists"),
     };
-    if retries.failed_with_new_cause(what, &cause, way_out) {
-        tracing::warn!("cannot {what} ({cause}): {way_out}");
+    if problems.note(what, Some(&cause), way_out) {
+        tracing::warn!("cannot {} ({cause}): {way_out}", Topic::from(what).work());
     }
     false
 }
 
 /// Reports too few pods and missing rights while the daemon waits for the store.
-pub async fn watch_replicas(node: &NodeConfig, retries: &Retries) -> Infallible {
+pub async fn watch_replicas(node: &NodeConfig, problems: &Problems) -> Infallible {
     let Some(set) = &node.matriarch.statefulset else { return std::future::pending().await };
     loop {
-        attempt(retries, ROUTE, async { Objects::new(set)?.replicas(retries).await }).await;
+        attempt(problems, Kind::UpdateServices, async { Objects::new(set)?.replicas(problems).await }).await;
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -176,7 +172,7 @@ pub struct Router {
     pub status: watch::Receiver<Arc<NodeStatus>>,
     pub watched: watch::Receiver<WatchedView>,
     pub dcs: Dcs,
-    pub retries: Retries,
+    pub problems: Problems,
 }
 
 impl Router {
@@ -195,7 +191,7 @@ impl Router {
                 connection = Some(objects);
                 Ok(())
             };
-            if attempt(&self.retries, ROUTE, update).await {
+            if attempt(&self.problems, Kind::UpdateServices, update).await {
                 self.wait(INTERVAL, |role| role != present).await;
             }
             self.wait(DELAY, |role| role != present && role == Some(PRIMARY)).await;
@@ -231,7 +227,7 @@ impl Router {
     }
 
     async fn update_pods(&self, objects: &Objects, role: Option<&str>) -> anyhow::Result<()> {
-        let replicas = objects.replicas(&self.retries).await?;
+        let replicas = objects.replicas(&self.problems).await?;
         if role == Some(PRIMARY) {
             // The daemon of the old leader may be dead, or cut off.
             let pods = (0..replicas).map(|number| format!("{}-{number}", self.set));
@@ -258,9 +254,7 @@ impl Router {
         let cause = last.map(|last| format!("{set}-{last} was scaled down, and may have the last commits"));
         let way_out =
             format!("scale to {needed} pods (members in the values of the chart) until there is a leader");
-        if self.retries.alarm(WAIT, cause.clone(), &way_out) {
-            tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-        }
+        self.problems.note(Kind::ScaledDownPod, cause, &way_out);
     }
 
     /// Writes this pod into the selector of the primary's Service, or takes it out. The selector has room for one name.

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kube::api::{DynamicObject, Patch, PatchParams};
+use matriarch_api::problem::Kind;
 use matriarch_config::client_timeout::{ClientTimeout, Route};
 use matriarch_config::quoting::url_part;
 use matriarch_config::{
@@ -33,8 +34,6 @@ const POSTGRES_PORT: &str = "5432";
 const POOL_DELAY: Duration = Duration::from_secs(2);
 /// How often a write is tried. All pods of a new cluster write at the same time, and the first one wins.
 const TRIES: usize = 5;
-/// The name of this work in the list of retries.
-const UPDATE: &str = "update the Kubernetes Secrets";
 
 /// The values of a Secret that are text.
 type Values = BTreeMap<String, String>;
@@ -131,7 +130,7 @@ pub async fn keep_current(background: Background, set: String) {
             connection = Some(objects);
             Ok(())
         };
-        attempt(&background.retries, UPDATE, update).await;
+        attempt(&background.problems, Kind::UpdateSecrets, update).await;
         tokio::time::sleep(INTERVAL).await;
     }
 }

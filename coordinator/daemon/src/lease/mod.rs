@@ -7,12 +7,11 @@ pub(crate) mod reads;
 mod renew;
 mod shared_memory;
 
-pub use hard_deadline::LeaseFlags;
-
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+pub use hard_deadline::LeaseFlags;
 use matriarch_config::NodeName;
 use matriarch_core::HeldLease;
 use matriarch_dcs::{

@@ -428,11 +428,11 @@ mod tests {
 
     use matriarch_config::NodeName;
     use matriarch_dcs::{ClusterKeys, FaultQueue, MemoryStore, RequestFault, RequestKind, Timeline};
+    use matriarch_postgres::Paths;
 
     use super::*;
     use crate::lease::fencer::FencerLaunch;
     use crate::store::StoreConnection;
-    use matriarch_postgres::Paths;
 
     /// The store moves the leader key to a lease with the new `ttl`, but its answer is lost. The node stays
     /// leader in the same epoch.

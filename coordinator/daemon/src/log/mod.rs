@@ -5,7 +5,6 @@
 //! (F36). If the queue is full, lines are dropped and counted.
 
 mod journal;
-pub(crate) mod retries;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use matriarch_api::problem::Finding;
+use matriarch_api::problem::Kind;
+use matriarch_api::verdict::Verdict;
 use matriarch_api::wall_clock;
 use matriarch_core::operation::{MaintenanceDuty, OpenWindow, WindowKind, maintenance_duty};
 use matriarch_dcs::url::call_url;
@@ -32,10 +35,8 @@ impl Background {
                     (None, self.hand_over(request).await.err())
                 }
             };
-            for (what, error) in
-                [("begin the pending restart", restart), ("move to the preferred site", handover)]
-            {
-                self.retries.state(what, error.map(|error| format!("{error:#}")), WAY_OUT);
+            for (what, error) in [(Kind::BeginRestart, restart), (Kind::MoveToSite, handover)] {
+                self.problems.note(what, error.map(|error| format!("{error:#}")), WAY_OUT);
             }
         }
     }
@@ -87,13 +88,13 @@ impl Background {
     /// can look like HAProxy, so only the `named` ones count.
     async fn proxy_warning(&self, view: &ClusterView, named: &[String]) -> Option<String> {
         let url = call_url(view.leader_member()?.api_url.as_deref()?, "overview");
-        let overview = self.client.ask("GET", &url, None, INTERVAL).await.ok()?.json()?;
-        let counts = |warning: &&str| match warning.strip_prefix("HAProxy at ") {
-            Some(rest) => named.iter().any(|address| rest.split(' ').next() == Some(address)),
-            None => true,
+        let mut overview = self.client.ask("GET", &url, None, INTERVAL).await.ok()?.json()?;
+        let verdict: Verdict = serde_json::from_value(overview.get_mut("verdict")?.take()).ok()?;
+        let counts = |finding: &Finding| match finding.kind {
+            Kind::HaproxyMissesMember => named.contains(&finding.subject),
+            kind => kind == Kind::UncontrolledPgBouncer,
         };
-        let warnings = overview.get("warnings")?.as_array()?.iter();
-        warnings.filter_map(|warning| warning.as_str()).find(counts).map(str::to_owned)
+        verdict.findings.into_iter().find(counts).map(|finding| finding.text)
     }
 
     async fn restart(&self, view: &ClusterView, record: Result<Operation, String>) -> anyhow::Result<()> {

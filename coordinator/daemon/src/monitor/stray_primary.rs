@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_dcs::url::rest_address;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 
 use crate::background::Background;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-const WORK: &str = "be the only primary";
 const WAY_OUT: &str = "stop that Postgres, or start matriarch on its host";
 
 impl Background {
@@ -43,9 +43,7 @@ impl Background {
                     ));
                 }
             }
-            if self.retries.alarm(WORK, cause.clone(), WAY_OUT) {
-                tracing::error!("{}: {WAY_OUT}", cause.unwrap_or_default());
-            }
+            self.problems.note(Kind::StrayPrimary, cause, WAY_OUT);
             tokio::time::sleep(INTERVAL).await;
         }
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_api::status::NodeStatus;
 use matriarch_core::{ProcessState, StopIntent, StopMode, Task};
 use matriarch_dcs::{PostgresRole, PostgresState};
@@ -16,8 +17,8 @@ use matriarch_os::pidfd::Pidfd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::log::retries::Retries;
 use crate::node::Node;
+use crate::problems::Problems;
 use crate::settings::Settings;
 
 /// How long the release of the lease waits for the callback of the old primary.
@@ -130,13 +131,13 @@ pub struct Callbacks {
     state: CallbackState,
     running: Option<RunningCallback>,
     reloading: Option<RunningCallback>,
-    retries: Retries,
+    problems: Problems,
 }
 
 impl Callbacks {
     /// Starts with no event reported.
-    pub fn new(retries: Retries) -> Self {
-        Self { retries, ..Self::default() }
+    pub fn new(problems: Problems) -> Self {
+        Self { problems, ..Self::default() }
     }
 
     /// Calls the callback for a change of the server. `role` is `None` if the server does not
@@ -170,7 +171,7 @@ impl Callbacks {
     /// Reports that the server was stopped. `handed_over` is true after a switchover.
     pub fn stopped(&mut self, config: &CallbackSettings<'_>, handed_over: bool) {
         if let Some(role) = self.state.stopped(handed_over) {
-            config.start(CallbackEvent::Stop, role, &mut self.running, &self.retries);
+            config.start(CallbackEvent::Stop, role, &mut self.running, &self.problems);
         }
     }
 
@@ -184,7 +185,7 @@ impl Callbacks {
     fn call(&mut self, config: &CallbackSettings<'_>, event: CallbackEvent) {
         let Some(role) = self.state.role else { return };
         let slot = if event == CallbackEvent::Reload { &mut self.reloading } else { &mut self.running };
-        config.start(event, role, slot, &self.retries);
+        config.start(event, role, slot, &self.problems);
     }
 }
 
@@ -199,7 +200,13 @@ pub struct CallbackSettings<'a> {
 }
 
 impl CallbackSettings<'_> {
-    fn start(&self, event: CallbackEvent, role: &str, slot: &mut Option<RunningCallback>, retries: &Retries) {
+    fn start(
+        &self,
+        event: CallbackEvent,
+        role: &str,
+        slot: &mut Option<RunningCallback>,
+        problems: &Problems,
+    ) {
         let Some(line) = self.commands.get(event.name()) else { return };
         let before = slot.take();
         if let Some(before) = before {
@@ -213,15 +220,19 @@ impl CallbackSettings<'_> {
                 Ok(program.start_apart()?)
             })
             .and_then(|pid| Ok(RunningCallback { pid, process: Pidfd::open(pid)? }));
-        let what = format!("run {key}");
+        let what = Kind::RunCallback.of(&key);
         match started {
             Ok(running) => {
                 *slot = Some(running);
-                retries.succeeded(&what);
+                problems.clear(what);
             }
             Err(error) => {
                 tracing::warn!("{key} was not run: {error:#}");
-                retries.failed(what, &format!("{error:#}"), "correct the command, then matriarchctl reload");
+                problems.note(
+                    what,
+                    Some(format!("{error:#}")),
+                    "correct the command, then matriarchctl reload",
+                );
             }
         }
     }

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use matriarch_api::problem::Kind;
 use matriarch_config::{ClusterSwitchover, patch};
 use matriarch_core::PartnerState;
 use matriarch_dcs::{ClusterView, Lsn, Moment, PeerAnswer};
@@ -31,8 +32,6 @@ const REPORT_DELAY: Duration = Duration::from_secs(10);
 /// What an operator does if a member holds up the switchover.
 const START_MEMBER: &str =
     "start or repair that member; matriarchctl promote-cluster takes writes without it, and may lose commits";
-/// Name in the list of retries.
-const FINISH: &str = "finish the switchover to the standby cluster";
 
 /// The work on a switchover between the clusters.
 #[derive(Debug, Default)]
@@ -62,7 +61,7 @@ impl Node {
         let worker = &mut self.members.partner.switchover;
         if !leads || (cluster.switchover().is_none() && !is_offered) {
             *worker = SwitchoverWorker::default();
-            return self.retries.succeeded(FINISH);
+            return self.problems.clear(Kind::FinishClusterSwitchover);
         }
         let waited = now.since(*worker.since.get_or_insert(now));
         let has_step = own.is_some() || is_offered;
@@ -72,10 +71,10 @@ impl Node {
                 (Some("the partner cluster has not taken over".to_owned()), "run matriarchctl why there")
             }
         };
-        let obstacle = obstacle.filter(|_| waited >= REPORT_DELAY);
-        if self.retries.alarm(FINISH, obstacle.clone(), way_out) {
-            tracing::warn!("neither cluster takes writes, because {}", obstacle.unwrap_or_default());
-        }
+        let obstacle = obstacle
+            .filter(|_| waited >= REPORT_DELAY)
+            .map(|why| format!("neither cluster takes writes, because {why}"));
+        self.problems.note(Kind::FinishClusterSwitchover, obstacle, way_out);
         if !has_step || !worker.running.is_empty() {
             return;
         }

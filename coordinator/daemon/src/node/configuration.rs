@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_config::{NodeConfig, SettingsRole, StoreConfig};
 use matriarch_core::Task;
 use matriarch_core::sync::standby_names;
@@ -29,10 +30,6 @@ const RELOAD_TIME: Duration = Duration::from_millis(500);
 const PARAMETER_CHECK_DELAY: Duration = Duration::from_secs(2);
 /// The reason for a pending restart after new programs were installed.
 const NEW_PROGRAMS: &str = "server_version";
-/// Names of this work in the list of retries.
-const FIT: &str = "check the parameters with the installed Postgres";
-const CONFIGURE: &str = "write the configuration files of Postgres";
-const PENDING_RESTARTS: &str = "check which parameters need a restart";
 
 /// The configuration in force.
 pub struct Configuration {
@@ -258,7 +255,7 @@ impl Node {
         // (P151).
         let must_reload = std::mem::take(&mut self.config.must_reload);
         if written.is_ok() {
-            self.retries.succeeded(CONFIGURE);
+            self.problems.clear(Kind::WriteConfiguration);
         }
         match written {
             Ok(written) if written.needs_reload() || must_reload => {
@@ -275,7 +272,7 @@ impl Node {
                 // The next cycle tries again.
                 (self.config.must_apply, self.config.must_reload) = (true, must_reload);
                 let way_out = "free up space on its disk, or make matriarch's user the owner of the files";
-                if self.retries.failed_with_new_cause(CONFIGURE, &error, way_out) {
+                if self.problems.note(Kind::WriteConfiguration, Some(&error), way_out) {
                     tracing::error!("the configuration of Postgres was not written: {error}; {way_out}");
                 }
             }
@@ -311,7 +308,7 @@ impl Node {
         let wanted = self.config.settings.parameters(role);
         match parameters::pending_restart(&session, &wanted).await {
             Ok(mut found) => {
-                self.retries.succeeded(PENDING_RESTARTS);
+                self.problems.clear(Kind::ReadPendingRestarts);
                 if is_outdated {
                     found.insert(NEW_PROGRAMS.to_owned(), self.config.new_programs(session.version()).await);
                 }
@@ -331,7 +328,7 @@ impl Node {
             }
             Err(error) => {
                 let way_out = "fix the error that Postgres reports; it is tried again automatically";
-                if self.retries.failed_with_new_cause(PENDING_RESTARTS, &error, way_out) {
+                if self.problems.note(Kind::ReadPendingRestarts, Some(&error), way_out) {
                     tracing::warn!("pending restarts cannot be read: {error}");
                 }
                 self.config.pending_check_at = now + PENDING_CHECK_INTERVAL;
@@ -373,13 +370,17 @@ impl Node {
                     if self.decisions.log_limit.allows("fit", &text, now) {
                         tracing::warn!("{text}");
                     }
-                    self.retries.failed(FIT, &error, "fix this error in this host's Postgres (bin_dir)");
+                    self.problems.note(
+                        Kind::CheckParameters,
+                        Some(&error),
+                        "fix this error in this host's Postgres (bin_dir)",
+                    );
                     return;
                 }
             }
         }
         self.config.unchecked = false;
-        self.retries.succeeded(FIT);
+        self.problems.clear(Kind::CheckParameters);
         self.config.settings = Arc::new(settings);
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_api::status::Retrying;
 use matriarch_config::NodeName;
 use matriarch_core::{
@@ -19,8 +20,8 @@ use tokio::task::JoinSet;
 
 use crate::log;
 use crate::log::RateLimit;
-use crate::log::retries::{STORE, summary};
 use crate::node::Node;
+use crate::problems::summary;
 use crate::recorder::Recorder;
 use crate::settings::{WAY_OUT, why_without_login};
 
@@ -345,30 +346,8 @@ fn line(because: &Reason, me: &NodeName, standby_cluster: bool) -> String {
     }
 }
 
-/// Names of this work in the list of retries.
-const ROLE: &str = "serve as the leader or as a standby";
-
-const SAVE_STATE: &str = "save its state for the next start";
-
-const READ_STATE: &str = "read the state that it saved before the restart";
-
 /// What to do if the saved memory cannot be read.
 pub(crate) const UNREADABLE: &str = "make matriarch's user the owner of this file; if it is damaged and no other member has newer data, delete it";
-
-const FENCER: &str = "run matriarch-fencer";
-
-const WATCHDOG: &str = "use the watchdog";
-const FIREWALL: &str = "use the lease firewall";
-
-const LOGIN: &str = "log in to Postgres";
-
-const KILL: &str = "kill Postgres at the end of the leader lease";
-
-const FAILSAFE: &str = "write the members for failsafe mode into the store";
-
-const MEMBERS: &str = "reach every member of the embedded store";
-
-const REST: &str = "protect the REST API with a login";
 
 impl Node {
     /// Notes if this node waits to become a leader or a replica.
@@ -379,8 +358,8 @@ impl Node {
             .as_ref()
             .map_or_else(|| advice_for_wait(&decision.because), |last_failure| advice(&last_failure.task));
         match decision.because.progress() {
-            MemberProgress::Done => self.retries.succeeded(ROLE),
-            MemberProgress::Working if decision.memory.failure.is_none() => self.retries.succeeded(ROLE),
+            MemberProgress::Done => self.problems.clear(Kind::Serve),
+            MemberProgress::Working if decision.memory.failure.is_none() => self.problems.clear(Kind::Serve),
             MemberProgress::Working => {}
             MemberProgress::Waiting => {
                 let because = decision.because.to_string();
@@ -398,7 +377,7 @@ impl Node {
                         _ => because,
                     },
                 };
-                self.retries.state(ROLE, Some(cause), way_out);
+                self.problems.note(Kind::Serve, Some(cause), way_out);
             }
         }
     }
@@ -407,59 +386,56 @@ impl Node {
     /// in the role.
     pub(crate) fn note_job(&self, task: &Task, failure: Option<&str>) {
         let what = match task {
-            Task::Checkpoint => "write a checkpoint",
-            Task::CopySlots { .. } => "copy logical slots from the leader",
-            Task::RepairPages { .. } => "repair its damaged pages",
-            Task::Restart { .. } => "restart Postgres",
-            Task::Retire { .. } => "move the old data directory aside",
+            Task::Checkpoint => Kind::Checkpoint,
+            Task::CopySlots { .. } => Kind::CopySlots,
+            Task::RepairPages { .. } => Kind::RepairPages,
+            Task::Restart { .. } => Kind::Restart,
+            Task::Retire { .. } => Kind::Retire,
             _ => return,
         };
-        match failure {
-            Some(failure) => self.retries.failed(what, &failure, advice(task)),
-            None => self.retries.succeeded(what),
-        }
+        self.problems.note(what, failure, advice(task));
     }
 
     /// Returns all failing work, including the states of other parts of the daemon.
     pub(crate) fn retrying(&self, now: Moment) -> Vec<Retrying> {
         let lost = self.store.watched.borrow().lost.clone();
-        self.retries.state(STORE, lost, self.store.connection.way_out());
+        self.problems.note(Kind::ReachStore, lost, self.store.connection.way_out());
         let missing = self.store.connection.missing().join("; ");
-        self.retries.state(
-            MEMBERS,
-            (!missing.is_empty()).then_some(missing),
-            "start matriarch there; if a host is gone for good, run matriarchctl store remove with its address",
+        self.problems.note(Kind::ReachVoters, (!missing.is_empty()).then_some(missing), "start matriarch there; if a host is gone for good, run matriarchctl store remove with its address");
+        self.problems.note(Kind::LogIn, self.postgres.instance.locked_out(), "fix the reported error, or correct postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile");
+        self.problems.note(
+            Kind::WriteFailsafe,
+            self.failsafe.write_error(),
+            "check whether the store takes writes",
         );
-        self.retries.state(
-            LOGIN,
-            self.postgres.instance.locked_out(),
-            "fix the reported error, or correct postgresql.authentication.superuser and run matriarchctl reload; clients are served meanwhile",
-        );
-        self.retries.state(FAILSAFE, self.failsafe.write_error(), "check whether the store takes writes");
         let kill_error = self.lease.state.borrow().kill_error.clone();
-        self.retries.state(KILL, kill_error, "restart this host, because clients may still write here");
+        self.problems.note(
+            Kind::KillPostgres,
+            kill_error,
+            "restart this host, because clients may still write here",
+        );
         let SavedMemory { failed, unreadable, .. } = &self.decisions.saved_memory;
-        self.retries.state(
-            SAVE_STATE,
+        self.problems.note(
+            Kind::SaveState,
             failed.clone(),
             "free up space there, or make matriarch's user the owner of the directory",
         );
-        self.retries.state(READ_STATE, unreadable.clone(), UNREADABLE);
+        self.problems.note(Kind::ReadState, unreadable.clone(), UNREADABLE);
         let no_fencer = self.lease.state.borrow().no_fencer.clone();
-        self.retries.state(
-            FENCER,
+        self.problems.note(
+            Kind::RunFencer,
             no_fencer,
             "put matriarch-fencer beside matriarch; without it this node does not lead",
         );
         let no_watchdog = self.lease.flags.fencer.without_watchdog();
-        self.retries.state(WATCHDOG, no_watchdog, "correct the watchdog section or the device's owner; while it is required this node does not lead");
+        self.problems.note(Kind::UseWatchdog, no_watchdog, "correct the watchdog section or the device's owner; while it is required this node does not lead");
         let no_firewall = self.lease.flags.fencer.without_firewall();
-        self.retries.state(FIREWALL, no_firewall, "while it is required this node does not lead");
+        self.problems.note(Kind::UseFirewall, no_firewall, "while it is required this node does not lead");
         let open = why_without_login(
             &self.config.settings.node.restapi,
             self.store.watched.borrow().view.as_deref(),
         );
-        let was_open = self.retries.is_known(REST);
+        let was_open = self.problems.is_known(Kind::ProtectRest);
         match (&open, was_open) {
             (Some(cause), false) => tracing::warn!(
                 "every client that reaches the REST port may change this cluster and run commands as the server's user: \
@@ -468,8 +444,8 @@ impl Node {
             (None, true) => tracing::info!("the REST API now requires a login for changes"),
             _ => {}
         }
-        self.retries.state(REST, open, WAY_OUT);
-        self.retries.reported(now)
+        self.problems.note(Kind::ProtectRest, open, WAY_OUT);
+        self.problems.reported(now)
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::peers::DetachBody;
+use matriarch_api::problem::Kind;
 use matriarch_config::NodeName;
 use matriarch_core::{
     ReinitCheck, RequestReply, RequestedAction, Step, StopIntent, StopMode, Task, Upstream,
@@ -22,8 +23,6 @@ use crate::jobs::{FinishedJob, JobContext, JobEffect};
 use crate::node::{Node, timeline_history};
 use crate::settings::source;
 
-/// Name of this work in the list of retries.
-const STEPS: &str = "carry out its decision";
 /// Delay before a failed step is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a leader waits for one step. A write to the store may still succeed after that.
@@ -53,11 +52,15 @@ impl Node {
                 if self.decisions.log_limit.allows("step", &text, now) {
                     tracing::warn!("{text}");
                 }
-                self.retries.failed(STEPS, &text, "correct the cause; it is tried again automatically");
+                self.problems.note(
+                    Kind::Execute,
+                    Some(&text),
+                    "correct the cause; it is tried again automatically",
+                );
                 return;
             }
         }
-        self.retries.succeeded(STEPS);
+        self.problems.clear(Kind::Execute);
     }
 
     /// Returns when the current step must be interrupted: the lease expired, Postgres ended, the disk hangs, or
@@ -301,7 +304,7 @@ impl Node {
             client: self.members.peers.client(),
             released_copy: None,
             untested: self.hooks.smoke_test.holds_clients() || self.config.settings.holds_writes,
-            retries: self.retries.clone(),
+            problems: self.problems.clone(),
             disk_probe: self.postgres.disk_probe.clone(),
             pages: self.postgres.pages.record(),
             check_repository: |settings| Box::pin(crate::backup::ownership::check_unused(settings)),
@@ -536,7 +539,7 @@ pub fn apply_job_result(node: &mut Node, done: &FinishedJob) {
         Ok(JobEffect::Unchanged | JobEffect::NotStopped(_)) => {}
         Ok(JobEffect::Started(postmaster, upstream) | JobEffect::Starting(postmaster, upstream)) => {
             node.postgres.received_wal = None;
-            node.postgres.logical_slots.tries.clear(&node.retries);
+            node.postgres.logical_slots.tries.clear(&node.problems);
             // A standby that restarted may have kept an upstream that was not known. Then read it.
             node.postgres.instance.note_start(Arc::clone(postmaster), upstream.clone().map(Some));
             Arc::make_mut(&mut node.config.settings).read_address();

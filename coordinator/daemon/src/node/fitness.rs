@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::verify::SHOW_VERIFICATION;
-use matriarch_api::status::Retrying;
+use matriarch_api::problem::Kind;
 use matriarch_core::Task;
 use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
@@ -200,9 +200,7 @@ impl Node {
             && instance.known_status().is_some_and(|status| !status.in_recovery);
         let unfit = reader.last.worst().or(reader.damaged.as_ref());
         let way_out = unfit.map_or("", |unfit| unfit.defect.way_out());
-        if self.retries.alarm(Retrying::BE_FIT, unfit.map(Unfit::to_string), way_out) {
-            tracing::error!("this member is unfit, because {}: {way_out}", unfit.map_or("", |it| &it.cause));
-        }
+        self.problems.note(Kind::Unfit, unfit.map(Unfit::to_string), way_out);
         let (Some(postmaster), Some(session)) = (instance.postmaster(), instance.session()) else { return };
         if reader.subject.as_ref().is_none_or(|subject| subject.postmaster != postmaster.pid()) {
             (reader.reading, reader.subject) = (JoinSet::new(), None);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use matriarch_api::client::CallError;
+use matriarch_api::problem::Kind;
 use matriarch_config::{Keyring, NodeName, PasswordStage, TlsMode};
 use matriarch_core::operation::{KeyringDuty, keyring_duty, open_change};
 use matriarch_dcs::{CredentialsChange, Epoch, Member, MemberKeyring, Moment, PublishedKey};
@@ -26,9 +27,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REPLAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Names of this work in the list of retries.
-const UPDATE: &str = "use the certificates and passwords of the cluster";
-const VERIFY: &str = "check the certificates of the other members";
 
 /// The work on the keyring.
 #[derive(Default)]
@@ -199,9 +197,7 @@ async fn check_members(context: &JobContext) {
         .filter(|error| matches!(error, CallError::Certificate { .. }))
         .map(|error| error.to_string())
         .min();
-    if context.retries.alarm(VERIFY, cause.clone(), "correct the clock or the certificate") {
-        tracing::error!("{}", cause.unwrap_or_default());
-    }
+    context.problems.note(Kind::CheckCertificates, cause, "correct the clock or the certificate");
 }
 
 impl KeyringWorker {
@@ -281,7 +277,7 @@ impl Node {
                 Some(work) => work,
                 None => {
                     self.keyring.problem = None;
-                    self.retries.succeeded(UPDATE);
+                    self.problems.clear(Kind::UseKeyring);
                     let due = self.keyring.catch_up_at.unwrap_or(self.keyring.check_at);
                     return self.wakeup.at = self.wakeup.at.min(due).min(self.keyring.check_at);
                 }
@@ -343,13 +339,13 @@ impl Node {
             }
             _ => Ok(()),
         });
-        if self.retries.is_known(VERIFY) {
+        if self.problems.is_known(Kind::CheckCertificates) {
             self.keyring.check_at = self.keyring.check_at.min(now + RECHECK_INTERVAL);
         }
         if let Err(why) = result {
-            if self.retries.failed_with_new_cause(
-                UPDATE,
-                &why,
+            if self.problems.note(
+                Kind::UseKeyring,
+                Some(&why),
                 "correct the cause; it is tried again automatically",
             ) {
                 tracing::warn!("{why}");

@@ -57,7 +57,6 @@ use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::jobs::{JobEffect, JobRunner};
 use crate::lease::LeaseHandle;
 use crate::log;
-use crate::log::retries::Retries;
 use crate::node::callbacks::Callbacks;
 use crate::node::closed_port::LeaderPort;
 use crate::node::configuration::Configuration;
@@ -73,6 +72,7 @@ use crate::node::requests::Requests;
 use crate::node::smoke_test::SmokeTest;
 use crate::node::wakeup::Wakeup;
 use crate::pgbouncer::PgBouncers;
+use crate::problems::Problems;
 use crate::settings::trial::ConfigTrial;
 use crate::settings::{Settings, source};
 use crate::store::StoreAccess;
@@ -106,7 +106,7 @@ pub struct Node {
     /// The certificates and passwords that the members change together.
     pub(crate) keyring: KeyringWorker,
     /// Work that fails repeatedly.
-    pub(crate) retries: Retries,
+    pub(crate) problems: Problems,
     former_cluster: former_cluster::FormerCluster,
 }
 
@@ -161,7 +161,7 @@ pub struct NodeParts {
     /// Tasks that must run as long as the daemon.
     pub background: JoinSet<()>,
     /// Work that fails repeatedly.
-    pub retries: Retries,
+    pub problems: Problems,
     /// A server runs here that matriarch does not manage yet. It must be taken over.
     pub is_new: bool,
 }
@@ -169,11 +169,11 @@ pub struct NodeParts {
 impl Node {
     /// Builds a node without starting anything.
     pub fn new(parts: NodeParts) -> Self {
-        let NodeParts { config, client, retries, .. } = parts;
+        let NodeParts { config, client, problems, .. } = parts;
         let settings = &config.settings;
         crate::backup::archive_gate::close_before_start(&settings.paths);
         let members = parts.decisions.saved_memory.members();
-        let publisher = Publisher::new(parts.status, retries.clone());
+        let publisher = Publisher::new(parts.status, problems.clone());
         let (mut background, pgbouncers) = (parts.background, PgBouncers::default());
         let (leader_contact, attempts) = LeaderContact::new();
         background.spawn(attempts);
@@ -205,7 +205,7 @@ impl Node {
             dcs: parts.store.dcs.clone(),
             client: client.clone(),
             events: publisher.events.clone(),
-            retries: retries.clone(),
+            problems: problems.clone(),
             refresh: Arc::clone(&parts.refresh),
         };
         let warmer = Warmer::new(shared.clone());
@@ -241,11 +241,11 @@ impl Node {
             backups: BackupWorker::default(),
             pgbouncers,
             hooks: OperatorHooks {
-                callbacks: Callbacks::new(retries.clone()),
+                callbacks: Callbacks::new(problems.clone()),
                 smoke_test: SmokeTest::default(),
             },
             keyring: KeyringWorker::default(),
-            retries,
+            problems,
         }
     }
 
@@ -383,7 +383,7 @@ impl Node {
             }
             is_due = self.backups.due() => if is_due {
                 let context = self.context();
-                self.backups.begin(context, &self.retries);
+                self.backups.begin(context, &self.problems);
             },
             () = self.postgres.fitness.changed() => {}
             () = self.postgres.pages.changed() => {}
@@ -391,7 +391,7 @@ impl Node {
             () = self.postgres.deletion_watch.deleted() => self.postgres.instance.invalidate(),
             quarantine_task = self.background.quarantine_worker.next() => {
                 let context = self.context();
-                self.background.quarantine_worker.begin(quarantine_task, context, &self.retries);
+                self.background.quarantine_worker.begin(quarantine_task, context, &self.problems);
             }
             (id, result) = self.requests.reinit_checks.next() => self.requests.set_reinit_check(id, result),
             done = self.jobs.next() => self.finish_job(done),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use matriarch_api::problem::Kind;
 use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations, StandbyCluster};
 use matriarch_core::{CHOOSE_CLUSTER, PartnerAnswer, PartnerPrimary, PartnerState};
 use matriarch_dcs::{ClusterView, Lsn, Moment, SystemId};
@@ -18,9 +19,6 @@ use crate::settings::{GENERATIONS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings
 
 /// Time limit for all queries to one server.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Names in the list of retries.
-const REACH: &str = "reach the partner cluster";
-const AGREE: &str = "agree with the partner cluster on which one leads";
 
 /// The questions to the partner cluster.
 #[derive(Debug, Default)]
@@ -124,7 +122,7 @@ impl Node {
                 "create the standby cluster again, with the version of the other one",
             ),
         };
-        self.retries.state(REACH, cause, way_out);
+        self.problems.note(Kind::ReachPartner, cause, way_out);
         let is_rival = |answer: &&PartnerAnswer| {
             matches!(answer.state, PartnerState::Primary(_))
                 && cluster.standby_cluster.is_none()
@@ -133,10 +131,15 @@ impl Node {
         let rival = answer.as_ref().filter(is_rival);
         if rival.is_some_and(|rival| cluster.generations.is_after(&rival.generations)) {
             let cause = "it still takes writes, although this cluster has replaced it";
-            self.retries.state(AGREE, Some(cause.to_owned()), "run matriarchctl demote-cluster there");
+            self.problems.note(
+                Kind::AgreeWithPartner,
+                Some(cause.to_owned()),
+                "run matriarchctl demote-cluster there",
+            );
         } else {
             let cause = "both clusters take writes, and neither has replaced the other";
-            if self.retries.alarm(AGREE, rival.map(|_| cause.to_owned()), CHOOSE_CLUSTER) {
+            self.problems.note(Kind::AgreeWithPartner, rival.map(|_| cause), CHOOSE_CLUSTER);
+            if self.problems.escalate(Kind::AgreeWithPartner) {
                 tracing::error!("{cause}: {CHOOSE_CLUSTER}");
             }
         }

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use matriarch_api::problem::Kind;
+use matriarch_api::problem::Topic;
 use matriarch_core::slots::{STANDBY_SLOTS, SlotProblem};
 use matriarch_core::{Observation, ReplicationSlot, SlotChange, slots};
 use matriarch_dcs::{Lsn, Moment};
@@ -16,8 +18,8 @@ use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{base_backup, clone};
 use tokio::task::JoinSet;
 
-use crate::log::retries::Retries;
 use crate::node::Node;
+use crate::problems::Problems;
 use crate::settings::Settings;
 
 /// First delay before the result is read, and Postgres is told again to synchronise slots. It doubles each time.
@@ -122,13 +124,13 @@ impl Node {
                 }
             };
             // If one slot cannot be changed, continue with the others.
-            tries.note(change, &done, &self.retries, now);
+            tries.note(change, &done, &self.problems, now);
             if matches!(done, Ok(true)) {
                 // Publish the new slot at once, because other members wait for it.
                 self.wakeup.at = Moment::now();
             }
         }
-        self.postgres.logical_slots.begin(&self.config.settings, &self.retries, logical_changes);
+        self.postgres.logical_slots.begin(&self.config.settings, &self.problems, logical_changes);
         Ok(())
     }
 
@@ -159,19 +161,19 @@ impl Node {
 
     /// Logs a slot problem once. `list`, `why` and the metrics show it until it is solved.
     fn report_slot_problems(&mut self, problems: Vec<SlotProblem>) {
-        let work_name =
-            |problem: &SlotProblem| format!("serve the consumer of the replication slot {}", problem.slot);
+        let work_name = |problem: &SlotProblem| Kind::ServeConsumer.of(&problem.slot);
         for solved in self.postgres.slot_problems.iter().filter(|problem| !problems.contains(problem)) {
-            self.retries.succeeded(&work_name(solved));
+            self.problems.clear(work_name(solved));
         }
         for problem in &problems {
             if !self.postgres.slot_problems.contains(problem) {
                 tracing::warn!("replication slot {}: {}; {}", problem.slot, problem.cause, problem.way_out);
             }
+            if problem.is_alarm || problem.stops {
+                self.problems.report(work_name(problem).because(&problem.cause, &problem.way_out));
+            }
             if problem.is_alarm {
-                self.retries.alarm(&work_name(problem), Some(problem.cause.clone()), &problem.way_out);
-            } else if problem.stops {
-                self.retries.state(&work_name(problem), Some(problem.cause.clone()), &problem.way_out);
+                self.problems.escalate(work_name(problem));
             }
         }
         self.postgres.slot_problems = problems;
@@ -219,17 +221,17 @@ pub struct LogicalSlots {
 
 impl LogicalSlots {
     /// Starts these changes, unless earlier ones are in progress.
-    pub fn begin(&mut self, settings: &Arc<Settings>, retries: &Retries, changes: Vec<SlotChange>) {
+    pub fn begin(&mut self, settings: &Arc<Settings>, problems: &Problems, changes: Vec<SlotChange>) {
         // Remove finished tasks here, so that the loop does not wake up for them.
         while self.running.try_join_next().is_some() {}
         if changes.is_empty() || !self.running.is_empty() {
             return;
         }
-        let (settings, retries, tries) = (Arc::clone(settings), retries.clone(), self.tries.clone());
+        let (settings, problems, tries) = (Arc::clone(settings), problems.clone(), self.tries.clone());
         self.running.spawn(async move {
             for change in &changes {
                 let done = apply_change(&settings, change).await;
-                tries.note(change, &done, &retries, Moment::now());
+                tries.note(change, &done, &problems, Moment::now());
             }
         });
     }
@@ -268,7 +270,7 @@ const WAY_OUT: &str = "correct the cause on this server (the plugin, the databas
 
 /// The changes that failed last time. Clones are the same list.
 #[derive(Debug, Clone, Default)]
-pub struct SlotRetries(Arc<Mutex<BTreeMap<String, FailingSlotChange>>>);
+pub struct SlotRetries(Arc<Mutex<BTreeMap<Topic, FailingSlotChange>>>);
 
 #[derive(Debug)]
 struct FailingSlotChange {
@@ -285,9 +287,9 @@ impl SlotRetries {
     }
 
     /// Forgets all failures. A server that has started may have new settings, such as `wal_level`.
-    pub fn clear(&self, retries: &Retries) {
+    pub fn clear(&self, problems: &Problems) {
         let mut list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut *list).keys().for_each(|what| retries.succeeded(what));
+        std::mem::take(&mut *list).into_keys().for_each(|what| problems.clear(what));
     }
 
     /// Notes the result of a try. Logs a failure if it is the first one or has a new cause.
@@ -295,21 +297,21 @@ impl SlotRetries {
         &self,
         change: &SlotChange,
         done: &Result<T, E>,
-        retries: &Retries,
+        problems: &Problems,
         now: Moment,
     ) {
         let (what, mut list) = (retry_name(change), self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let Err(error) = done else {
             if list.remove(&what).is_some() {
-                retries.succeeded(&what);
+                problems.clear(what);
             }
             return;
         };
-        retries.failed(&*what, error, WAY_OUT);
+        problems.note(what.clone(), Some(error), WAY_OUT);
         let cause = error.to_string();
         let before = list.get(&what);
         if before.is_none_or(|before| before.cause != cause) {
-            tracing::warn!("this node could not {what} and will retry: {cause}");
+            tracing::warn!("this node could not {} and will retry: {cause}", what.work());
         }
         let tries = before.map_or(0, |before| before.tries).saturating_add(1);
         let pause = Duration::from_secs(1 << tries.min(6)).min(MAX_RETRY_DELAY);
@@ -317,16 +319,11 @@ impl SlotRetries {
     }
 }
 
-/// Name of this change in the list of retries, such as "create the replication slot a".
-fn retry_name(change: &SlotChange) -> String {
+fn retry_name(change: &SlotChange) -> Topic {
     match change {
-        SlotChange::Create(name) | SlotChange::CreateLogical { name, .. } => {
-            format!("create the replication slot {name}")
-        }
-        SlotChange::Advance(name, _) | SlotChange::AdvanceLogical { name, .. } => {
-            format!("advance the replication slot {name}")
-        }
-        SlotChange::Drop(name, _) | SlotChange::GiveUp(name) => format!("drop the replication slot {name}"),
+        SlotChange::Create(name) | SlotChange::CreateLogical { name, .. } => Kind::CreateSlot.of(name),
+        SlotChange::Advance(name, _) | SlotChange::AdvanceLogical { name, .. } => Kind::AdvanceSlot.of(name),
+        SlotChange::Drop(name, _) | SlotChange::GiveUp(name) => Kind::DropSlot.of(name),
     }
 }
 #[cfg(test)]
@@ -335,29 +332,29 @@ mod tests {
 
     #[test]
     fn a_slot_that_cannot_be_created_is_tried_ever_more_rarely_and_told() {
-        let (tries, retries) = (SlotRetries::default(), Retries::default());
+        let (tries, problems) = (SlotRetries::default(), Problems::default());
         let create = SlotChange::Create("cdc".to_owned());
         let start = Moment::now();
         let (mut now, mut tried) = (start, 0);
         while now.since(start) < Duration::from_secs(600) {
             if tries.may_try(&create, now) {
-                tries.note(&create, &Err::<(), _>("all replication slots are in use"), &retries, now);
+                tries.note(&create, &Err::<(), _>("all replication slots are in use"), &problems, now);
                 tried += 1;
             }
             now = now + Duration::from_secs(1);
         }
         assert_eq!(tried, 14, "after 0, 2, 6, 14, 30 and 62 s, then each minute");
         assert!(tries.may_try(&SlotChange::Create("other".to_owned()), now), "other slots do not wait");
-        let told = retries.reported(Moment::now() + Duration::from_secs(61));
+        let told = problems.reported(Moment::now() + Duration::from_secs(61));
         assert_eq!(told.len(), 1);
         assert_eq!(told[0].what, "create the replication slot cdc");
         assert!(!tries.may_try(&create, now));
-        tries.clear(&retries);
+        tries.clear(&problems);
         assert!(tries.may_try(&create, now), "after a restart of Postgres");
-        assert!(!retries.is_known(&told[0].what), "a standby would not try it again");
-        tries.note(&create, &Err::<(), _>("all replication slots are in use"), &retries, now);
-        tries.note(&create, &Ok::<_, &str>(()), &retries, now);
+        assert!(!problems.is_known(Kind::CreateSlot.of("cdc")), "a standby would not try it again");
+        tries.note(&create, &Err::<(), _>("all replication slots are in use"), &problems, now);
+        tries.note(&create, &Ok::<_, &str>(()), &problems, now);
         assert!(tries.may_try(&create, now));
-        assert!(!retries.is_known(&told[0].what));
+        assert!(!problems.is_known(Kind::CreateSlot.of("cdc")));
     }
 }

@@ -21,14 +21,14 @@ pub(super) fn start(
     let (pgbouncers, warmer) = (pgbouncers.clone(), warmer.clone());
     add(tasks, shared, Service::Events, |it| {
         let paths = it.settings().paths.clone();
-        it.events.run(it.watched, paths, it.retries)
+        it.events.run(it.watched, paths, it.problems)
     });
     if let Some(set) = shared.settings().node.matriarch.statefulset.clone() {
         let name = set.clone();
         add(tasks, shared, Service::KubernetesSecrets, move |it| secrets::keep_current(it, name.clone()));
         add(tasks, shared, Service::KubernetesRouting, move |it| {
             let (me, status) = (it.settings().node.name.clone(), it.status.subscribe());
-            Router { set: set.clone(), me, status, watched: it.watched, dcs: it.dcs, retries: it.retries }
+            Router { set: set.clone(), me, status, watched: it.watched, dcs: it.dcs, problems: it.problems }
                 .run()
         });
     }
@@ -47,5 +47,5 @@ fn add<W: Future<Output = ()> + Send + 'static>(
     make: impl Fn(Background) -> W + Send + Sync + 'static,
 ) {
     let shared = shared.clone();
-    tasks.spawn(service.keep_running(shared.retries.clone(), move || make(shared.clone())));
+    tasks.spawn(service.keep_running(shared.problems.clone(), move || make(shared.clone())));
 }

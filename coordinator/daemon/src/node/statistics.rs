@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_api::statistics::{INTERVAL, Sample, Statistics, TREND};
 use matriarch_config::{NodeConfig, StoreConfig, TlsMode};
 use matriarch_dcs::Moment;
@@ -109,9 +110,9 @@ impl StatisticsReader {
         if counts_rows {
             self.rows_due = now + ROWS_INTERVAL;
         }
-        let retries = context.retries.clone();
+        let problems = context.problems.clone();
         let work = async move { with_trend(read(&context, &last, counts_rows).await, &last, &context) };
-        self.reading.spawn(Service::Statistics.pass(retries, work));
+        self.reading.spawn(Service::Statistics.pass(problems, work));
     }
 }
 
@@ -129,9 +130,7 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
         let cause = (is_managed && named != Some(context.settings.node.keyring.server_file()))
             .then(|| "Postgres does not use the certificate of matriarch, so other members cannot replicate from it".to_owned());
         let way_out = "reset ssl and ssl_cert_file with ALTER SYSTEM, and write your own certificate into postgresql.parameters";
-        if context.retries.alarm("use TLS for replication", cause.clone(), way_out) {
-            tracing::warn!("{}: {way_out}", cause.unwrap_or_default());
-        }
+        context.problems.note(Kind::UseTls, cause, way_out);
         // The keyring renews its own certificate, and reports if that fails.
         files.extend(
             named
@@ -152,15 +151,11 @@ async fn read(context: &JobContext, last: &Statistics, counts_rows: bool) -> Sta
     let ended = stats.certificates.iter().find(|(_, end)| **end < now);
     let cause = ended.map(|(file, _)| format!("the certificate in {file} has expired"));
     let way_out = "replace it and reload, or correct the clock";
-    if context.retries.alarm("use a valid certificate", cause.clone(), way_out) {
-        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-    }
+    context.problems.note(Kind::ExpiredCertificate, cause, way_out);
     let unusable = tablespaces::check(&context.settings.paths).await.err();
     let way_out = unusable.as_ref().map_or("", |found| found.way_out);
     let cause = unusable.map(|found| format!("{}, so Postgres cannot be started", found.cause));
-    if context.retries.alarm("use a tablespace or the WAL directory", cause.clone(), way_out) {
-        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-    }
+    context.problems.note(Kind::UseTablespace, cause, way_out);
     let Some(session) = &context.session else { return stats };
     if let Err(error) = read_server(session, &mut stats).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
@@ -211,9 +206,7 @@ async fn check_kept_wal(context: &JobContext, stats: &Statistics, last: &Statist
         Some(format!("{} MB of WAL are kept for {holder}, and {left}", kept >> 20))
     });
     let way_out = "correct the archive, or let the slot's consumer catch up; see Troubleshooting: The disk is filling up";
-    if context.retries.alarm("keep WAL from filling the disk", cause.clone(), way_out) {
-        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-    }
+    context.problems.note(Kind::KeptWal, cause, way_out);
 }
 
 /// Says how long the free space lasts, if the kept WAL has taken a tenth of it. `before` is from the last reading. All
@@ -242,11 +235,9 @@ async fn check_overrides(context: &JobContext, session: &PostgresSession) {
         (!names.is_empty()).then(|| format!("ALTER SYSTEM overrides {}", names.join(", ")))
     };
     let way_out = "run ALTER SYSTEM RESET for it on this member, and matriarchctl reload";
-    context.retries.state("use the settings of the cluster", cause(others), way_out);
+    context.problems.note(Kind::OverriddenSettings, cause(others), way_out);
     let cause = cause(archiving);
-    if context.retries.alarm("archive WAL as the settings say", cause.clone(), way_out) {
-        tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-    }
+    context.problems.note(Kind::OverriddenArchive, cause, way_out);
 }
 
 fn number(value: Option<&Option<String>>) -> u64 {

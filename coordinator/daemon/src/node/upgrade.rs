@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_config::{NodeConfig, bin_dirs};
 use matriarch_core::Task;
 use matriarch_core::operation::{UpgradeDuty, upgrade_duty};
@@ -13,8 +14,6 @@ use tokio::task::JoinSet;
 use crate::node::Node;
 use crate::settings::{Settings, programs};
 
-/// Name of this work in the list of retries.
-const PROGRAMS: &str = "change to the programs of another major version";
 const SEARCH_DELAY: Duration = Duration::from_secs(2);
 
 /// The work of an upgrade beside the main loop.
@@ -81,7 +80,11 @@ impl Node {
             let failure = self.use_programs(major, upgrade).await.err().map(|error| format!("{error:#}"));
             self.background.upgrade.search_at =
                 Moment::now() + if failure.is_some() { SEARCH_DELAY } else { Duration::ZERO };
-            self.retries.alarm(PROGRAMS, failure, "install them, or set postgresql.bin_dir and reload");
+            self.problems.note(
+                Kind::ChangePrograms,
+                failure,
+                "install them, or set postgresql.bin_dir and reload",
+            );
         }
         self.postgres.instance.refresh(&self.config.settings).await;
     }

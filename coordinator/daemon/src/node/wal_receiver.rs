@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
+use matriarch_api::problem::Topic;
 use matriarch_core::Reason;
 use matriarch_dcs::{Lsn, Moment, Timeline};
 use matriarch_postgres::status_query::ServerStatus;
 use matriarch_postgres::{run_blocking, start_stop, timeline_switch};
 use rustix::process::Signal;
 
-use crate::log::retries::summary;
 use crate::node::Node;
+use crate::problems::summary;
 
-/// Name of this work in the list of retries.
-const RECEIVE: &str = "receive WAL from the server that it follows";
 /// Time without WAL before the warning.
 const NO_WAL_WARNING_DELAY: Duration = Duration::from_secs(15);
 /// First pause before a standby that does not stream is woken again. The pause grows with time.
@@ -103,7 +103,7 @@ impl Node {
         let Some((since, _)) =
             self.postgres.no_wal_since.filter(|(since, _)| now.since(*since) >= NO_WAL_WARNING_DELAY)
         else {
-            self.retries.succeeded(RECEIVE);
+            self.problems.clear(Kind::ReceiveWal);
             return;
         };
         let Some(postmaster) = self.postgres.instance.postmaster() else { return };
@@ -132,10 +132,10 @@ impl Node {
             }
             why => (why, "fix the error in that line; pg_hba.conf and max_wal_senders are the leader's"),
         };
-        self.retries.state_since(RECEIVE, why, way_out, since);
+        self.problems.report_since(Topic::from(Kind::ReceiveWal).because(why, way_out), since);
         if *because == Reason::StandbyLeading {
             // No member of this cluster gets WAL, although each of the others streams.
-            self.retries.alarm(RECEIVE, Some(why.to_owned()), way_out);
+            self.problems.escalate(Kind::ReceiveWal);
         }
     }
 }

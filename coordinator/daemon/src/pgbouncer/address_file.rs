@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use matriarch_api::problem::Kind;
 use matriarch_config::{Address, NodeName};
 use matriarch_dcs::{ClusterView, WatchedView};
 use matriarch_postgres::{files, paths, run_blocking};
 use tokio::sync::watch;
 
 use super::console::{Console, ConsoleError};
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -27,9 +28,9 @@ pub async fn keep_updated(
     file: PathBuf,
     databases: BTreeMap<String, String>,
     mut seen: watch::Receiver<WatchedView>,
-    retries: Retries,
+    problems: Problems,
 ) {
-    let what = format!("write {} for PgBouncer", file.display());
+    let what = Kind::WritePgBouncerFile.of(file.display());
     loop {
         let leader = leader(&seen.borrow_and_update());
         let written = match leader {
@@ -39,10 +40,7 @@ pub async fn keep_updated(
             }
             None => Ok(()),
         };
-        match &written {
-            Ok(()) => retries.succeeded(&what),
-            Err(error) => retries.failed(&what, error, "let the daemon's user write there"),
-        }
+        problems.note(what.clone(), written.as_ref().err(), "let the daemon's user write there");
         tokio::select! {
             changed = seen.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(RETRY_DELAY), if written.is_err() => {}

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use matriarch_api::problem::Kind;
 use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig};
 use matriarch_dcs::{Moment, WatchedView};
 use matriarch_os::operator_command;
@@ -14,7 +15,7 @@ use super::arrival::Arrival;
 use super::console::{Console, ConsoleError, for_each_database};
 use super::leader_watch::LeaderLoss;
 use super::member_addresses::MemberAddresses;
-use super::{ConsoleStates, LocalServerRole, PAUSE, PgBouncerState, SET_ADDRESS, outside_settings, pool};
+use super::{ConsoleStates, LocalServerRole, PgBouncerState, outside_settings, pool};
 use crate::background::Background;
 use crate::log::RateLimit;
 
@@ -89,8 +90,8 @@ struct KnownPause {
 impl Drop for PgBouncerLink {
     /// The settings have changed, so the problems with the old ones are over.
     fn drop(&mut self) {
-        self.background.retries.succeeded(&self.address_name());
-        self.background.retries.succeeded(&self.pause_name());
+        self.background.problems.clear(Kind::RoutePgBouncer.of(&self.address));
+        self.background.problems.clear(Kind::PausePgBouncer.of(&self.address));
     }
 }
 
@@ -118,16 +119,6 @@ impl PgBouncerLink {
             saved_login_retry: None,
             log_limit: RateLimit::default(),
         }
-    }
-
-    /// The name of this work in the list of retries.
-    fn address_name(&self) -> String {
-        format!("{SET_ADDRESS} at {} to the primary", self.address)
-    }
-
-    /// The name in the same list for a database that cannot be paused or resumed.
-    fn pause_name(&self) -> String {
-        format!("{PAUSE} at {}", self.address)
     }
 
     /// Follows the state of the local server until the settings change.
@@ -194,9 +185,13 @@ impl PgBouncerLink {
                     true => "let all members reach that port",
                     false => "correct pgbouncer in the node's file, or start that PgBouncer",
                 };
-                self.background.retries.failed(self.address_name(), &format!("{error:#}"), way_out);
+                self.background.problems.note(
+                    Kind::RoutePgBouncer.of(&self.address),
+                    Some(format!("{error:#}")),
+                    way_out,
+                );
             }
-            _ => self.background.retries.succeeded(&self.address_name()),
+            _ => self.background.problems.clear(Kind::RoutePgBouncer.of(&self.address)),
         }
     }
 
@@ -450,7 +445,11 @@ impl PgBouncerLink {
             let found = outside_settings::check(console, &self.config, &self.address, refused).await?;
             found.warnings.iter().for_each(|warning| self.warn(warning));
             let (cause, advice) = found.problem.unzip();
-            self.background.retries.state(&self.pause_name(), cause, advice.unwrap_or_default());
+            self.background.problems.note(
+                Kind::PausePgBouncer.of(&self.address),
+                cause,
+                advice.unwrap_or_default(),
+            );
         }
         Ok(())
     }

@@ -27,27 +27,13 @@ use matriarch_api::status::NodeStatus;
 use matriarch_config::{Address, NewAddress, NodeName, PgBouncerConfig, PgBouncerVersion};
 use matriarch_dcs::{PostgresRole, PostgresState};
 use matriarch_postgres::Postmaster;
+pub use pause::OpenTransactions;
+pub use pool::{CONSOLE_USER, obstacle as pool_obstacle, program};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::background::Background;
-use crate::log::retries::Retries;
 use crate::settings::Settings;
-
-pub use pause::OpenTransactions;
-pub use pool::{CONSOLE_USER, obstacle as pool_obstacle, program};
-
-/// The start of the names of this work in the list of [`Retries`].
-const SET_ADDRESS: &str = "route the clients of PgBouncer";
-const PAUSE: &str = "pause each database of PgBouncer";
-
-/// Returns one line for each PgBouncer that this node cannot control now.
-pub fn warnings(retries: &Retries) -> Vec<String> {
-    let failing = [SET_ADDRESS, PAUSE].into_iter().flat_map(|prefix| retries.failing(prefix));
-    failing
-        .map(|(what, cause)| format!("Warning: clients may get errors. This node cannot {what}: {cause}"))
-        .collect()
-}
 
 /// The role of the local server for PgBouncer's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -342,8 +328,8 @@ impl PgBouncers {
                     tasks.spawn(link.follow(changes.clone(), self.consoles.clone()));
                 }
                 if let NewAddress::File(file) = &config.address {
-                    let (databases, retries) = (config.databases.clone(), background.retries.clone());
-                    tasks.spawn(address_file::keep_updated(file.clone(), databases, seen.clone(), retries));
+                    let (databases, problems) = (config.databases.clone(), background.problems.clone());
+                    tasks.spawn(address_file::keep_updated(file.clone(), databases, seen.clone(), problems));
                 }
             }
             // The sender is in `self`, so this ends only with a change.

@@ -5,19 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_api::client::RestClient;
+use matriarch_api::problem::Kind;
 use matriarch_config::Secret;
 use matriarch_dcs::{Dcs, StoreError, WatchedView};
 use matriarch_postgres::files;
 use tokio::sync::watch;
 
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// Delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-
-/// Names of this work in the list of retries.
-const SECRET: &str = "write the secret of the members into the store";
-const FILE: &str = "give matriarchctl on this host the secret of the members";
 
 /// The parts that the task needs.
 pub struct SecretTask {
@@ -30,7 +27,7 @@ pub struct SecretTask {
     /// The file next to the data directory.
     pub file: PathBuf,
     /// Work that fails repeatedly.
-    pub retries: Retries,
+    pub problems: Problems,
 }
 
 impl SecretTask {
@@ -60,11 +57,15 @@ impl SecretTask {
                             }
                         };
                         if let Err(error) = written {
-                            self.retries.failed(SECRET, &error, "check whether the store takes writes");
+                            self.problems.note(
+                                Kind::WriteSecret,
+                                Some(&error),
+                                "check whether the store takes writes",
+                            );
                             tokio::time::sleep(RETRY_DELAY).await;
                             continue;
                         }
-                        self.retries.succeeded(SECRET);
+                        self.problems.clear(Kind::WriteSecret);
                     }
                     None => {}
                 }
@@ -86,8 +87,8 @@ impl SecretTask {
                 "{why}; while the store does not answer, matriarchctl on this host needs restapi.authentication"
             );
         }
-        self.retries.state(
-            FILE,
+        self.problems.note(
+            Kind::SaveSecret,
             failed,
             "make matriarch's user the owner of its directory, or set restapi.authentication",
         );

@@ -9,6 +9,7 @@ mod switchover;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use approvals::RecordLocations;
 use matriarch_api::client::RestClient;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_api::status::{NodeStatus, WalPosition};
@@ -21,11 +22,9 @@ use tokio::task::JoinSet;
 
 use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::lease::LeaseState;
-use crate::log::retries::Retries;
 use crate::node::failsafe::{Promises, last_server_state, read_request};
+use crate::problems::Problems;
 use crate::settings::trial::{self, ConfigTrial};
-
-pub use approvals::RecordLocations;
 
 /// The parts that REST commands need.
 pub struct CommandQueue {
@@ -52,7 +51,7 @@ pub struct CommandQueue {
     /// Tests new settings before they are written.
     pub trial: Option<ConfigTrial>,
     /// The work that fails on this node.
-    pub retries: Retries,
+    pub problems: Problems,
 }
 
 impl CommandQueue {
@@ -68,7 +67,7 @@ impl CommandQueue {
             records: self.records,
             quarantine_tasks: self.quarantine_tasks,
             trial: self.trial,
-            retries: self.retries,
+            problems: self.problems,
         };
         let mut running = JoinSet::new();
         loop {
@@ -109,7 +108,7 @@ struct CommandRunner {
     records: RecordLocations,
     quarantine_tasks: mpsc::Sender<QuarantineTask>,
     trial: Option<ConfigTrial>,
-    retries: Retries,
+    problems: Problems,
 }
 
 impl CommandRunner {
@@ -297,6 +296,7 @@ mod tests {
     use matriarch_config::NodeName;
     use matriarch_dcs::PostgresRole;
     use matriarch_dcs::{ClusterKeys, Dcs, FaultQueue, MemoryStore, RequestFault, RequestKind, WatchedView};
+    use matriarch_postgres::Paths;
     use serde_json::{Value, json};
     use tokio::sync::{mpsc, oneshot, watch};
     use tokio::task::JoinSet;
@@ -305,7 +305,6 @@ mod tests {
     use super::{CommandQueue, CommandRunner};
     use crate::lease::LeaseState;
     use crate::node::failsafe::Promises;
-    use matriarch_postgres::Paths;
 
     const BASE: &str = "/service/batman/";
 
@@ -384,7 +383,7 @@ mod tests {
                 records: records.clone(),
                 quarantine_tasks: quarantine_tasks.clone(),
                 trial: None,
-                retries: crate::log::retries::Retries::default(),
+                problems: crate::problems::Problems::default(),
             };
             let commands = CommandQueue {
                 dcs: dcs.clone(),
@@ -398,7 +397,7 @@ mod tests {
                 lease: held,
                 records,
                 trial: None,
-                retries: crate::log::retries::Retries::default(),
+                problems: crate::problems::Problems::default(),
             };
             tasks.spawn(commands.run());
             Self {

@@ -4,14 +4,15 @@
 use std::time::Duration;
 
 use matriarch_api::command::{CommandReply, ReplyBody, SwitchoverRequest};
-use matriarch_api::documents::is_sync_standby;
+use matriarch_api::documents::{WhyDocument, is_sync_standby};
+use matriarch_api::problem::Kind;
 use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
 use matriarch_core::slots::{left_behind_text, missing_on_member};
 use matriarch_core::sync::candidate::may_lead_by_votes;
+use matriarch_dcs::url::call_url;
 use matriarch_dcs::{ClusterView, Failover, Member, PeerAnswer, Revision, StoreError};
 use tokio::task::JoinSet;
 
-use crate::pgbouncer;
 use crate::rest::CommandRunner;
 
 /// Timeout for the status of a member.
@@ -48,6 +49,9 @@ const FAILOVER: HandoverWords =
 
 /// Reason for refusing a candidate with too low settings. It would stop at its promotion.
 const LOW_SETTINGS: &str = ": its settings, such as max_connections, are lower than the primary's, so restart it first (matriarchctl restart)";
+
+const STILL_OPEN: &str = ": the request stands, and is carried out when the leader is ready; matriarchctl flush CLUSTER \
+    switchover cancels it, and matriarchctl failover does not wait";
 
 impl CommandRunner {
     /// Checks the request, writes it, and waits for the result.
@@ -93,7 +97,10 @@ impl CommandRunner {
             return CommandReply::text(202, format!("{} scheduled", action.title));
         }
         let end = tokio::time::Instant::now() + result_timeout(&view) + SMOKE_TEST;
-        let reply = self.wait_for_result(&view, &record, action).await;
+        let mut reply = self.wait_for_result(&view, &record, action).await;
+        if let (503, ReplyBody::Text(text)) = (reply.code, &mut reply.body) {
+            text.extend(self.refusal(&view).await.map(|cause| format!(": {cause}")));
+        }
         if reply.code != 200 || !has_test {
             return reply;
         }
@@ -103,11 +110,26 @@ impl CommandRunner {
         tested.unwrap_or_else(|_| CommandReply::text(503, unknown))
     }
 
+    /// Asks the leader why it has deleted a request that was written after this view.
+    async fn refusal(&self, before: &ClusterView) -> Option<String> {
+        let url = call_url(before.leader_member()?.api_url.as_deref()?, "why");
+        // The leader publishes its reason after the deletion.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let answer = self.client.ask("GET", &url, None, TIMEOUT).await.ok()?.json()?;
+        let refusal = serde_json::from_value::<WhyDocument>(answer).ok()?.refusal?;
+        (refusal.revision > before.revision.0).then_some(refusal.cause)
+    }
+
     /// Adds a line to a successful answer for each PgBouncer that this node cannot control. Its clients
     /// may still go to the old primary.
     pub(super) fn with_pgbouncer_warnings(&self, mut reply: CommandReply) -> CommandReply {
         if let (200 | 202, ReplyBody::Text(text)) = (reply.code, &mut reply.body) {
-            text.extend(pgbouncer::warnings(&self.retries).iter().map(|warning| format!("\n{warning}")));
+            for problem in self.problems.of_kinds(&[Kind::RoutePgBouncer, Kind::PausePgBouncer]) {
+                let (work, cause) = (problem.topic().work(), problem.cause);
+                text.push_str(&format!(
+                    "\nWarning: clients may get errors. This node cannot {work}: {cause}"
+                ));
+            }
         }
         reply
     }
@@ -280,8 +302,7 @@ impl CommandRunner {
                 self.seen.borrow().view.as_ref().is_some_and(|view| {
                     view.failover.as_ref().is_some_and(|failover| failover.value == *record)
                 });
-            let note =
-                if open { ": the request stands, and is carried out when the leader is ready" } else { "" };
+            let note = if open { STILL_OPEN } else { "" };
             CommandReply::text(503, format!("{} status unknown{note}", action.title))
         };
         let outcome = tokio::time::timeout(time_limit, async {
@@ -404,9 +425,9 @@ impl<'a> HandoverWatch<'a> {
 
 #[cfg(test)]
 mod tests {
-    use matriarch_dcs::PeerLimits;
     use std::collections::BTreeMap;
 
+    use matriarch_dcs::PeerLimits;
     use matriarch_dcs::{Epoch, Leader, SyncState, Versioned};
     use serde_json::{Value, json};
 

@@ -32,13 +32,13 @@ use crate::jobs::quarantine_worker::QuarantineWorker;
 use crate::lease::fencer::supervisor::FencerLink;
 use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port, saved_deadline};
 use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
-use crate::log::retries::Retries;
 use crate::node::configuration::Configuration;
 use crate::node::decisions::{Decisions, SavedMemory};
 use crate::node::failsafe::Promises;
 use crate::node::foreign_start::{disable_debian_service, save_data_dir_path, set_standby_only};
 use crate::node::requests::Requests;
 use crate::node::{Node, NodeParts};
+use crate::problems::Problems;
 use crate::recorder::Recorder;
 use crate::rest::member_secret;
 use crate::settings::source::ConfigSource;
@@ -139,7 +139,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     let grace_end = (!cached.pause && !is_new).then(|| now + grace);
     let fencer =
         replace_fencer(launch, paths.clone(), former_deadline.filter(|_| grace_end.is_some())).await?;
-    let retries = Retries::default();
+    let problems = Problems::default();
     let connection = match StoreConnection::open(&node, &paths) {
         Ok(connection) => connection,
         Err(error) => {
@@ -148,7 +148,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
                     &paths,
                     &node.scope,
                     "the daemon is exiting and cannot lead",
-                    &retries,
+                    &problems,
                 )
                 .await;
             }
@@ -169,7 +169,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
         signals,
         source,
     };
-    let ended = with_store(checks, retries).await;
+    let ended = with_store(checks, problems).await;
     connection.close().await;
     ended
 }
@@ -204,8 +204,8 @@ struct StartupChecks {
     source: ConfigSource,
 }
 
-async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Result<i32> {
-    let (dcs, view) = match wait_for_store::wait(&mut checks, &retries).await {
+async fn with_store(mut checks: StartupChecks, problems: Problems) -> anyhow::Result<i32> {
+    let (dcs, view) = match wait_for_store::wait(&mut checks, &problems).await {
         Ok(Some(reached)) => reached,
         Ok(None) => return Ok(0),
         Err(error) => {
@@ -251,7 +251,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
     background.spawn(malloc::trim_regularly());
     background.spawn(store::record(connection.clone(), node.name.clone(), settings.paths.clone()));
     let lease = start_lease_thread(&node, &settings, &connection, checks.fencer).await?;
-    let (recorder, recent_decisions) = recorder(&node, &retries)?;
+    let (recorder, recent_decisions) = recorder(&node, &problems)?;
     let (saved_memory, promises) =
         (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
     let rest_parts = RestParts {
@@ -267,14 +267,14 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
         known_timeline: saved_memory.memory().store.known.timeline,
     };
     let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
-        rest_parts.start(&mut source, &mut background, &retries)?;
+        rest_parts.start(&mut source, &mut background, &problems)?;
     drop(checks.health_checks);
     let secret_task = member_secret::SecretTask {
         dcs: dcs.clone(),
         seen: seen.clone(),
         client: client.clone(),
         file: settings.paths.beside(matriarch_config::SECRET_FILE),
-        retries: retries.clone(),
+        problems: problems.clone(),
     };
     background.spawn(secret_task.run());
     let (flags, last_status) = (Arc::clone(&lease.flags), status.subscribe());
@@ -291,7 +291,7 @@ async fn with_store(mut checks: StartupChecks, retries: Retries) -> anyhow::Resu
         status,
         refresh,
         background,
-        retries,
+        problems,
         is_new,
     };
     let code = run_node(Node::new(parts), &flags, paths).await;
@@ -316,7 +316,7 @@ fn log_warnings(settings: &Settings) {
 }
 
 /// The recorder of decisions, and its copy for REST.
-fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, RecentDecisions)> {
+fn recorder(node: &NodeConfig, problems: &Problems) -> anyhow::Result<(Recorder, RecentDecisions)> {
     let recent_decisions = RecentDecisions::default();
     let header = RecordingHeader {
         matriarch_decisions: FORMAT,
@@ -325,7 +325,7 @@ fn recorder(node: &NodeConfig, retries: &Retries) -> anyhow::Result<(Recorder, R
         name: node.name.to_string(),
     };
     let matriarch_config::RecorderConfig { dir, size } = node.matriarch.recorder.clone();
-    let recorder = Recorder::start(dir, size, header, recent_decisions.clone(), retries.clone());
+    let recorder = Recorder::start(dir, size, header, recent_decisions.clone(), problems.clone());
     Ok((recorder.context("starting the thread that records decisions")?, recent_decisions))
 }
 
@@ -389,7 +389,7 @@ impl RestParts<'_> {
         self,
         source: &mut ConfigSource,
         background: &mut JoinSet<()>,
-        retries: &Retries,
+        problems: &Problems,
     ) -> anyhow::Result<RestHandle> {
         let Self {
             node,
@@ -444,7 +444,7 @@ impl RestParts<'_> {
                 quarantine: node.matriarch.quarantine_dir.clone(),
             },
             trial: Some(settings::trial::ConfigTrial { source: Arc::new(source.without_server()) }),
-            retries: retries.clone(),
+            problems: problems.clone(),
         };
         background.spawn(commands.run());
         let quarantine_worker = QuarantineWorker::new(quarantine_tasks);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
+use matriarch_api::problem::Kind;
 use matriarch_api::recording::RecentDecisions;
 use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
 use matriarch_api::status::{NodeStatus, StoreStatus};
@@ -33,7 +34,7 @@ use crate::events::{Events, WriteState};
 use crate::keyring::exchange;
 use crate::lease::error_chain;
 use crate::log::RateLimit;
-use crate::log::retries::{Retries, STORE};
+use crate::problems::Problems;
 use crate::settings::{Settings, source};
 use crate::store::StoreConnection;
 
@@ -47,8 +48,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const OUTAGE_DELAY: Duration = Duration::from_secs(10);
 /// Time between two checks for a primary, while the store does not answer.
 const PRIMARY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Name of this work in the list of retries.
-const STOP: &str = "stop Postgres, which takes writes without a lease";
 
 /// Waits for the store. `None` if the daemon is stopped meanwhile. A running primary is stopped
 /// at `checks.grace_end`.
@@ -57,18 +56,18 @@ const STOP: &str = "stop Postgres, which takes writes without a lease";
 /// If the store refuses this node permanently.
 pub(super) async fn wait(
     checks: &mut super::StartupChecks,
-    retries: &Retries,
+    problems: &Problems,
 ) -> anyhow::Result<Option<(Dcs, ClusterView)>> {
     let (paths, scope, grace_end) = (checks.paths.clone(), checks.node.scope.clone(), checks.grace_end);
-    let (rest, mut inbox) = EarlyRest::new(checks, retries);
+    let (rest, mut inbox) = EarlyRest::new(checks, problems);
     let keys = ClusterKeys::new(&checks.node.namespace, &checks.node.scope);
     let mut trying = std::pin::pin!(keep_trying(&keys, checks.connection.clone(), &rest));
     let mut serving = std::pin::pin!(rest.serve());
     let mut catching_up = std::pin::pin!(catch_up(checks.node.clone()));
-    let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, retries));
-    let mut reporting = std::pin::pin!(report_outage(checks.node.clone(), checks.version, &paths, retries));
+    let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, problems));
+    let mut reporting = std::pin::pin!(report_outage(checks.node.clone(), checks.version, &paths, problems));
     let node = checks.node.clone();
-    let mut scaling = std::pin::pin!(crate::kubernetes::watch_replicas(&node, retries));
+    let mut scaling = std::pin::pin!(crate::kubernetes::watch_replicas(&node, problems));
     let mut announcing = std::pin::pin!(async {
         tokio::time::sleep(READY_TIMEOUT).await;
         systemd::notify(SystemdState::Ready);
@@ -85,7 +84,7 @@ pub(super) async fn wait(
                     reached = Err(anyhow::Error::msg(why));
                 }
                 if reached.is_err() && grace_end.is_some() {
-                    stop_primary(&paths, &scope, "the daemon is exiting and cannot lead", retries).await;
+                    stop_primary(&paths, &scope, "the daemon is exiting and cannot lead", problems).await;
                 }
                 return reached.map(Some);
             }
@@ -105,7 +104,7 @@ pub(super) async fn wait(
             signal = checks.signals.recv() => {
                 if signal != Some(Signal::Reload) {
                     if grace_end.is_some() {
-                        stop_primary(&paths, &scope, "the daemon is exiting and cannot hand over", retries).await;
+                        stop_primary(&paths, &scope, "the daemon is exiting and cannot hand over", problems).await;
                     }
                     return Ok(None);
                 }
@@ -154,7 +153,12 @@ async fn catch_up(node: Arc<NodeConfig>) {
 }
 
 /// Sends the event `no_writes` if the wait lasts. After a power loss of all hosts, no other daemon would.
-async fn report_outage(node: Arc<NodeConfig>, version: u32, paths: &Paths, retries: &Retries) -> Infallible {
+async fn report_outage(
+    node: Arc<NodeConfig>,
+    version: u32,
+    paths: &Paths,
+    problems: &Problems,
+) -> Infallible {
     tokio::time::sleep(OUTAGE_DELAY).await;
     let paths = paths.clone();
     // A node without this file has not been a member yet.
@@ -168,7 +172,7 @@ async fn report_outage(node: Arc<NodeConfig>, version: u32, paths: &Paths, retri
         );
         let settings = Settings::new(node, Arc::new(cluster), version);
         let writes = WriteState::Stopped { cause, duration: OUTAGE_DELAY };
-        Events::run_without_store(&settings, writes, retries.clone()).await;
+        Events::run_without_store(&settings, writes, problems.clone()).await;
     }
     std::future::pending().await
 }
@@ -178,12 +182,13 @@ async fn stop_primaries(
     paths: &Paths,
     scope: &str,
     grace_end: Option<Moment>,
-    retries: &Retries,
+    problems: &Problems,
 ) -> std::convert::Infallible {
     let Some(grace_end) = grace_end else { return std::future::pending().await };
     tokio::time::sleep(Moment::now().until(grace_end)).await;
     loop {
-        stop_primary(paths, scope, "the store cannot be reached, and the leader is not known", retries).await;
+        stop_primary(paths, scope, "the store cannot be reached, and the leader is not known", problems)
+            .await;
         tokio::time::sleep(PRIMARY_CHECK_INTERVAL).await;
     }
 }
@@ -292,7 +297,7 @@ async fn try_once(
 
 /// Stops a server that may take writes. Tries until it has stopped. A server that has never been in a cluster
 /// goes on, because no other member can have replaced it.
-pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, retries: &Retries) {
+pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, problems: &Problems) {
     let mut is_logged = false;
     loop {
         let (owned, scope) = (paths.clone(), scope.to_owned());
@@ -310,7 +315,7 @@ pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, retries: &Retri
             })
         });
         let done = match found.await {
-            Ok(None) => return retries.succeeded(STOP),
+            Ok(None) => return problems.clear(Kind::StopPostgres),
             Ok(Some(postmaster)) => {
                 if !is_logged {
                     tracing::error!("Postgres is stopped: {why}");
@@ -323,11 +328,11 @@ pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, retries: &Retri
             Err(error) => Err(error_chain(&error)),
         };
         match done {
-            Ok(()) => return retries.succeeded(STOP),
+            Ok(()) => return problems.clear(Kind::StopPostgres),
             Err(error) => {
-                if retries.failed_with_new_cause(
-                    STOP,
-                    &error,
+                if problems.note(
+                    Kind::StopPostgres,
+                    Some(&error),
                     "stop Postgres on this host by hand, or restart the host",
                 ) {
                     tracing::error!("a primary without a lease could not be stopped: {error}");
@@ -350,7 +355,7 @@ pub struct EarlyRest {
     settings: ServerSettings,
     node: mpsc::Sender<PendingCommand>,
     paths: Paths,
-    retries: Retries,
+    problems: Problems,
     /// True if a server runs here that matriarch does not manage yet.
     is_new: bool,
     /// The open port of the previous daemon.
@@ -361,7 +366,7 @@ pub struct EarlyRest {
 
 impl EarlyRest {
     /// Returns the server, and the commands that it will receive.
-    fn new(checks: &StartupChecks, retries: &Retries) -> (Self, mpsc::Receiver<PendingCommand>) {
+    fn new(checks: &StartupChecks, problems: &Problems) -> (Self, mpsc::Receiver<PendingCommand>) {
         let StartupChecks { node, paths, is_new, rest_port, .. } = checks;
         let unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
         let (to_node, inbox) = mpsc::channel(8);
@@ -379,7 +384,7 @@ impl EarlyRest {
             },
             node: to_node,
             paths: paths.clone(),
-            retries: retries.clone(),
+            problems: problems.clone(),
             is_new: *is_new,
             health_checks: checks.health_checks.clone(),
             port: rest_port.as_ref().and_then(|port| port.try_clone().ok()),
@@ -389,7 +394,7 @@ impl EarlyRest {
 
     /// Notes what the node waits for, and what the operator can do.
     fn note_wait(&self, cause: &str, way_out: &str) {
-        self.retries.state(STORE, Some(cause.to_owned()), way_out);
+        self.problems.note(Kind::ReachStore, Some(cause.to_owned()), way_out);
         let because = match self.is_new {
             true => Reason::NotTakenOver(format!("it waits for {cause}")).to_string(),
             false => format!("waiting for {cause}"),
@@ -443,7 +448,7 @@ impl EarlyRest {
             self.status.send_modify(|status| {
                 let status = Arc::make_mut(status);
                 (status.postgres.checked_at, status.last_cycle) = (now, now);
-                status.retrying = self.retries.reported(now);
+                status.retrying = self.problems.reported(now);
                 if let Ok((runs, has_data)) = found {
                     // Without a session, the role of a running server is not known.
                     status.postgres.state =

@@ -23,11 +23,10 @@ use matriarch_dcs::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::output::prompt::note;
-
 use crate::cluster::members::MemberList;
 use crate::cluster::rest::MemberClient;
 use crate::cluster::settings::{CtlSettings, CtlSource};
+use crate::output::prompt::note;
 use crate::output::time;
 
 /// Timeout of the store.

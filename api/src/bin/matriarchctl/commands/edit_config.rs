@@ -266,8 +266,9 @@ fn show_difference(before: &str, after: &str) -> anyhow::Result<()> {
 }
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     /// P175: paths with dots create sections, null removes them, and parameter names keep their
     /// dots.

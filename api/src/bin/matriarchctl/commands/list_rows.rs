@@ -353,6 +353,7 @@ mod tests {
             tries: 7,
             cause: "connection refused".to_owned(),
             way_out: "start etcd".to_owned(),
+            ..Retrying::default()
         };
         let member =
             ListedMember { name: "node2".to_owned(), retrying: vec![retrying], ..ListedMember::default() };

@@ -9,6 +9,7 @@ use http::Method;
 use matriarch_api::call::NoBody;
 use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, SwitchoverBody, SwitchoverCheck};
 use matriarch_api::command::warm::{WARM_UP, WarmUp};
+use matriarch_api::problem::Finding;
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
@@ -141,7 +142,7 @@ pub async fn switchover(access: &ClusterAccess, args: &SwitchoverArgs) -> anyhow
 async fn warn_about_proxies(access: &ClusterAccess, seen: &ClusterSnapshot) {
     let mut asked = seen.member_list.clone();
     from_members::complete(access.rest(), &mut asked).await;
-    asked.warnings.iter().for_each(|warning| note(format!("Warning: {warning}")));
+    asked.problems.into_iter().for_each(|problem| note(format!("Warning: {}", Finding::from(problem))));
 }
 
 /// Asks the leader for the answers to its questions before a switchover.
@@ -458,21 +459,7 @@ async fn request(
     if unsupported && handover_plan.kind == HandoverKind::Switchover {
         return Ok(progress::with_progress(access, ask("failover")).await?);
     }
-    if answer.code == 503 && answer.body.trim().ends_with(" failed") {
-        print_refusal(access, seen).await;
-    }
     Ok(answer)
-}
-
-/// Prints why the leader has just refused a request, if its last decisions contain the reason.
-async fn print_refusal(access: &ClusterAccess, seen: &ClusterSnapshot) {
-    let Some(leader) = seen.member_list.leader() else { return };
-    let decisions = super::list::ask(access, leader, "why?last=4").await.unwrap_or_default();
-    let newest_first = decisions.get("history").and_then(Value::as_array).into_iter().flatten().rev();
-    let mut reasons = newest_first.filter_map(|decision| decision.get("because")?.as_str());
-    if let Some(why) = reasons.find_map(|reason| reason.strip_prefix("manual failover is not possible: ")) {
-        note(format!("{} says: {why}", leader.name));
-    }
 }
 
 /// The maximum time until the members decide.
@@ -488,12 +475,7 @@ fn accepted_text(kind: HandoverKind, answer: &MemberResponse) -> anyhow::Result<
     }
     let advice = match code {
         412 => "; matriarchctl why says what keeps each member from leading",
-        503 if text.contains("the request stands") => {
-            "; matriarchctl why says what it waits for, matriarchctl flush CLUSTER switchover cancels it, and \
-             matriarchctl failover does not wait"
-        }
-        503 if text.contains("unknown") => "; matriarchctl list says who leads now",
-        503 if text.ends_with("failed") => "; matriarchctl why --last 20 says what prevented it",
+        503 => "; matriarchctl list says who leads now, and matriarchctl why what the members wait for",
         _ => answer.advice(),
     };
     bail!("{} failed, details: {code}, {text}{advice}", kind.titled());

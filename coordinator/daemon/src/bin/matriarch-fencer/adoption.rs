@@ -9,13 +9,12 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use matriarch_fencing::protocol::{FencerCommand, LARGEST, NONCE, NONCE_FILE, SOCKET};
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     AddressFamily, RecvFlags, SocketAddrUnix, SocketFlags, SocketType, accept_with, bind, listen, recv,
     socket_with,
 };
-
-use matriarch_fencing::protocol::{FencerCommand, LARGEST, NONCE, NONCE_FILE, SOCKET};
 
 /// Delay before a failed write is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -9,6 +9,13 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use matriarch_dcs::{Epoch, Moment};
+use matriarch_fencing::deadline::{Deadline, Now};
+use matriarch_fencing::former_primary;
+use matriarch_fencing::kill::{Killed, kill};
+use matriarch_fencing::last_kill::{FILE, LastKill};
+use matriarch_fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat};
+use matriarch_fencing::protocol::{FencerCommand, FencerReport, LARGEST};
+use matriarch_fencing::test_faults::{self, Safety};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, recvmsg, send};
 use rustix::process::{Signal, pidfd_send_signal};
@@ -23,13 +30,6 @@ use crate::privileges;
 use crate::remote::RemotePort;
 use crate::rest_port::RestPort;
 use crate::watchdog::Watchdog;
-use matriarch_fencing::deadline::{Deadline, Now};
-use matriarch_fencing::former_primary;
-use matriarch_fencing::kill::{Killed, kill};
-use matriarch_fencing::last_kill::{FILE, LastKill};
-use matriarch_fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan, ProcessStat};
-use matriarch_fencing::protocol::{FencerCommand, FencerReport, LARGEST};
-use matriarch_fencing::test_faults::{self, Safety};
 
 /// How often an armed fencer measures its wake-up delay.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);

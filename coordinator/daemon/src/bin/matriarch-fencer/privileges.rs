@@ -1,13 +1,13 @@
 //! Protects the fencer from delays: locks its memory, sets real-time priority, and blocks signals.
 //! Missing permissions are reported to the daemon.
 
+use matriarch_fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan};
+use matriarch_fencing::protocol::Granted;
 use nix::sys::signal::SigSet;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 
 use crate::sched;
-use matriarch_fencing::process_table::{DataDirIdentity, DirectoryMatch, ProcessScan};
-use matriarch_fencing::protocol::Granted;
 
 /// Enough memory for the fencer, in bytes. If the limit is lower, only the current memory is
 /// locked, because later allocations could fail.

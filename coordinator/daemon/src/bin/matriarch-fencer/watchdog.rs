@@ -9,10 +9,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use matriarch_dcs::Moment;
-
-use crate::watchdog_ioctl;
 use matriarch_fencing::deadline::{Deadline, Now};
 use matriarch_fencing::protocol::{WatchdogSettings, WatchdogState};
+
+use crate::watchdog_ioctl;
 
 /// How long before the watchdog fires the instance is killed, so that the host need not be reset.
 /// The value depends on the timeout.

@@ -368,9 +368,9 @@ impl PageVerifier {
     /// Begins a round. `backups` has the backups, if this member knows them.
     pub fn begin(&mut self, context: JobContext, backups: Arc<matriarch_api::backups::BackupCatalog>) {
         self.due = Moment::now() + INTERVAL;
-        let retries = context.retries.clone();
+        let problems = context.problems.clone();
         self.round
-            .spawn(Service::PageChecks.pass(retries, async move { round::run(context, &backups).await }));
+            .spawn(Service::PageChecks.pass(problems, async move { round::run(context, &backups).await }));
     }
 
     /// Ends the round, because the server stops or its files change. The next one begins with the next server.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use matriarch_api::backups::BackupCatalog;
+use matriarch_api::problem::Kind;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_dcs::Moment;
 use matriarch_page::PageState;
@@ -36,11 +37,6 @@ const RESCAN_FACTOR: u64 = 4;
 const PAGES_PER_QUERY: usize = 256;
 /// How many files the sentence about the damage names.
 const NAMED_FILES: usize = 3;
-/// Names in the list of retries.
-const VERIFY: &str = "verify its pages";
-const REPAIR: &str = "find a way to repair its damaged pages";
-const SHARED: &str = "find rows that its files have lost";
-const LAST_PAGES: &str = "find the pages that the source of its catch-up may have lost";
 const LAST_PAGES_WAY_OUT: &str = "compare their tables with a backup; then run matriarchctl quarantine purge";
 
 pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
@@ -50,23 +46,23 @@ pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
     let error = done.await.err().map(|error| format!("{error:#}"));
     match &error {
         Some(error) => {
-            context.retries.failed(VERIFY, error, "fix this error; it is tried again automatically");
+            context.problems.note(
+                Kind::VerifyPages,
+                Some(error),
+                "fix this error; it is tried again automatically",
+            );
         }
-        None => context.retries.succeeded(VERIFY),
+        None => context.problems.clear(Kind::VerifyPages),
     }
     update(&context, |record| record.error = error);
     let obstacle = context.pages.borrow().obstacle.clone();
-    if context.retries.alarm(REPAIR, obstacle.clone(), "see the page \"Damaged pages\"") {
-        tracing::error!("{}", obstacle.unwrap_or_default());
-    }
+    context.problems.note(Kind::FindRepair, obstacle, "see the page \"Damaged pages\"");
     let shared = context.pages.borrow().shared_damage.clone();
-    if context.retries.alarm(SHARED, shared.clone(), shared_damage::WAY_OUT) {
-        tracing::error!("{}; {}", shared.unwrap_or_default(), shared_damage::WAY_OUT);
-    }
+    context.problems.note(Kind::LostRows, shared, shared_damage::WAY_OUT);
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();
     if let Ok(entry) = run_blocking(move || Ok(kept_pages::last_copy(&quarantine))).await {
         let cause = entry.map(|entry| format!("only the entry {entry} of its quarantine has their rows"));
-        context.retries.alarm(LAST_PAGES, cause, LAST_PAGES_WAY_OUT);
+        context.problems.note(Kind::LastPages, cause, LAST_PAGES_WAY_OUT);
     }
     context.pages.send_if_modified(|record| {
         let is_clean = record.scan.is_none() && record.damaged.is_empty();

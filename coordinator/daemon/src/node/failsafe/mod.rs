@@ -3,8 +3,6 @@
 
 pub(crate) mod promise;
 
-pub use promise::{Promises, last_server_state, read_request};
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +15,7 @@ use matriarch_core::{
     FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, HeldLease, MemberPromise, wanted_voters,
 };
 use matriarch_dcs::{ClusterView, Epoch, FailsafeRecords, Lsn, Moment, Revision, StoreError, authority};
+pub use promise::{Promises, last_server_state, read_request};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use matriarch_api::problem::Kind;
 use matriarch_core::Decision;
 use matriarch_dcs::{Member, Moment, PostgresRole, StatusRecord, StoreError};
 use tokio::task::JoinSet;
@@ -9,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::lease::error_chain;
 use crate::log;
 use crate::log::RateLimit;
-use crate::log::retries::Retries;
+use crate::problems::Problems;
 
 /// The last written records, with their times.
 #[derive(Debug, Default)]
@@ -25,7 +26,7 @@ pub struct LastWrites {
     /// A failed write is not tried again before this moment.
     pub(crate) again: Moment,
     log_limit: RateLimit,
-    retries: Retries,
+    problems: Problems,
     /// The store refused the last write because it is full.
     pub(crate) full: bool,
     /// When the store last accepted a write, or was asked if it would.
@@ -66,8 +67,6 @@ pub(crate) enum WriteKind {
 const FULL: &str = "the store is full: leases are still renewed, so the leader continues, but nothing can be \
                     written and no member could take over. Free up space (etcdctl compact, etcdctl defrag, a \
                     larger --quota-backend-bytes), then etcdctl alarm disarm";
-/// Name of this work in the list of retries.
-const WRITE: &str = "write this node's records into the store";
 /// After this time without a write, the store is asked if it accepts writes.
 pub(crate) const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before a failed write is tried again.
@@ -75,8 +74,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl LastWrites {
     /// Starts with nothing written.
-    pub fn new(retries: Retries) -> Self {
-        Self { retries, ..Self::default() }
+    pub fn new(problems: Problems) -> Self {
+        Self { problems, ..Self::default() }
     }
 
     /// Notes that a member record is being sent.
@@ -137,7 +136,7 @@ impl LastWrites {
         let now = Moment::now();
         self.wrote = now;
         let Err(error) = done else {
-            self.retries.succeeded(WRITE);
+            self.problems.clear(Kind::WriteRecords);
             return true;
         };
         self.again = now + RETRY_DELAY;
@@ -150,7 +149,7 @@ impl LastWrites {
         } else {
             "correct the cause in the store"
         };
-        self.retries.failed(WRITE, &error, way_out);
+        self.problems.note(Kind::WriteRecords, Some(&error), way_out);
         if self.log_limit.allows(what, &error, now) {
             tracing::warn!("{what}: {error}");
         }

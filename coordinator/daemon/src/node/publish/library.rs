@@ -7,7 +7,7 @@ use matriarch_postgres::preload::LibraryState;
 use crate::node::Node;
 
 impl Node {
-    /// Returns the sentence for `list` and `doctor`, and logs it. Without a synchronous mode there is no such promise.
+    /// Returns the remedy for `list` and `doctor`, and logs it. Without a synchronous mode there is no such promise.
     pub(super) fn library_warning(&mut self, library: &LibraryState) -> Option<String> {
         let settings = &self.config.settings;
         let (scope, name) = (&settings.node.scope, &settings.node.name);
@@ -22,13 +22,10 @@ impl Node {
                 )
             }
         };
-        let text = format!(
-            "On {name}, a failover can lose a cancelled commit or rows of logical replication, and clients can read old \
-             rows meanwhile: Postgres {cause} run matriarchctl restart {scope} {name}."
-        );
+        let text = format!("Postgres {cause} run matriarchctl restart {scope} {name}");
         let is_new = self.publisher.status.borrow().postgres.library_warning.as_ref() != Some(&text);
         if is_new && self.decisions.log_limit.allows("library", &text, Moment::now()) {
-            tracing::warn!("{text}");
+            tracing::warn!("a failover can lose a cancelled commit here: {text}");
         }
         Some(text)
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::replay_lag;
+use matriarch_api::status::Refusal;
 use matriarch_api::status::{
     FailoverStatus, LastDecision, LeaseStatus, NodeStatus, PostgresStatus, PublishedSettings,
     ReplicationStatus, RestartStatus, StoreStatus, WalPosition,
@@ -19,6 +20,7 @@ use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_core::{
     DataDirState, MemberProgress, Obstacle, ProcessState, RequestedAction, StopIntent, Task, slot_name,
 };
+use matriarch_core::{Reason, Step};
 use matriarch_dcs::{
     ClusterView, Defect, Member, MemberDataDir, MemberRestart, Moment, PeerReplay, PostgresRole,
     PostgresState, StoreSession,
@@ -28,13 +30,13 @@ use tokio::sync::watch;
 use crate::background::BackgroundInput;
 use crate::events::Events;
 use crate::lease::LeaseState;
-use crate::log::retries::{Retries, epoch_of};
 use crate::node::Node;
 use crate::node::publish::documents::{
     PositionFilter, confirmed_position, leader_status, logical_slots, postgres_status, sync_state,
 };
 use crate::node::publish::last_writes::{LastWrites, SPACE_CHECK_INTERVAL, WriteKind};
 use crate::node::restarts::ScheduledRestart;
+use crate::problems::{Problems, epoch_of};
 
 /// How long the daemon waits for its last writes before it exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,8 +53,8 @@ pub struct Publisher {
 
 impl Publisher {
     /// Starts with nothing published.
-    pub fn new(status: watch::Sender<Arc<NodeStatus>>, retries: Retries) -> Self {
-        Self { status, writes: LastWrites::new(retries), events: Events::default() }
+    pub fn new(status: watch::Sender<Arc<NodeStatus>>, problems: Problems) -> Self {
+        Self { status, writes: LastWrites::new(problems), events: Events::default() }
     }
 }
 
@@ -297,7 +299,14 @@ impl Node {
         let unlisted = self.members.peers.addresses().keys().filter(|name| view.is_missing(name));
         let has_slot = |name: &NodeName| view.status.retain_slots.contains(&*slot_name(name.as_str()));
         let (missing, former) = unlisted.cloned().partition(has_slot);
+        let refusal = last.and_then(|last| match (&last.because, last.steps.as_slice()) {
+            (Reason::HandOverImpossible(cause), [Step::ClearFailover { revision }, ..]) => {
+                Some(Refusal { revision: revision.0, cause: cause.to_string() })
+            }
+            _ => None,
+        });
         LastDecision {
+            refusal: refusal.or_else(|| self.publisher.status.borrow().why.refusal.clone()),
             missing,
             former,
             since: self.publisher.writes.why.since,

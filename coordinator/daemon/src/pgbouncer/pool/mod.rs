@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use matriarch_api::problem::Kind;
 use matriarch_config::{Address, NodeName, PgBouncerConfig, PgBouncerVersion, PoolConfig, Secret, TlsMode};
 use matriarch_dcs::Moment;
 use matriarch_dcs::url::rest_address;
@@ -41,12 +42,6 @@ use crate::settings::Settings;
 /// The user with which the members log in to the consoles.
 pub const CONSOLE_USER: &str = "matriarch_pool";
 
-/// The names of this work in the list of retries.
-const RUN: &str = "run its PgBouncer";
-const READ_CATALOG: &str = "read the roles for its PgBouncer";
-const POOL_TRANSACTIONS: &str = "pool transactions";
-const TAKE_CLIENTS: &str = "apply pgbouncer.max_client_conn";
-const RUN_UPDATE: &str = "run the updated PgBouncer";
 /// Time between two steps.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new PgBouncer may take to answer.
@@ -175,9 +170,7 @@ async fn keep_own(
             })
         });
         let (cause, way_out) = obstacle.map_or((None, ""), |it| (Some(it.cause), it.way_out));
-        if background.retries.alarm(RUN, cause.clone(), way_out) {
-            tracing::error!("the pool does not work: {}: {way_out}", cause.unwrap_or_default());
-        }
+        background.problems.note(Kind::RunPool, cause, way_out);
         let host = settings.node.postgresql.connect_address.host.clone();
         let address = keeper.process.as_ref().and(pool).map(|pool| Address { host, port: pool.port });
         let version = pool.and(keeper.version);
@@ -308,9 +301,7 @@ impl PoolKeeper {
     /// Raises an alarm for each promise that this PgBouncer cannot keep.
     fn report_limits(&self, pool: Option<&PoolConfig>) {
         let alarm = |what, cause: Option<String>, way_out| {
-            if self.background.retries.alarm(what, cause.clone(), way_out) {
-                tracing::error!("{}: {way_out}", cause.unwrap_or_default());
-            }
+            self.background.problems.note(what, cause, way_out);
         };
         let (needed, most) = (PgBouncerVersion::FOR_TRANSACTIONS, process::most_clients());
         let old =
@@ -320,15 +311,15 @@ impl PoolKeeper {
                 "PgBouncer {version} is older than {needed}, so it pools sessions, which end in a switchover"
             )
         });
-        alarm(POOL_TRANSACTIONS, cause, "update PgBouncer, or choose session pooling");
+        alarm(Kind::PoolTransactions, cause, "update PgBouncer, or choose session pooling");
         let too_many = pool.and_then(|pool| pool.max_client_conn).filter(|wanted| *wanted > most);
         let cause =
             too_many.map(|_| format!("the hard limit of open files lets PgBouncer take only {most} clients"));
-        alarm(TAKE_CLIENTS, cause, "raise that limit for the daemon, or lower the setting");
+        alarm(Kind::PoolClientLimit, cause, "raise that limit for the daemon, or lower the setting");
         let is_outdated = self.process.is_some() && self.condition.is_outdated;
         let cause =
             is_outdated.then(|| "the pool runs the old program for as long as it has clients".to_owned());
-        alarm(RUN_UPDATE, cause, "run SHUTDOWN on its console, which disconnects them once");
+        alarm(Kind::UpdatePool, cause, "run SHUTDOWN on its console, which disconnects them once");
     }
 
     /// Ends the reads from a member that the store has lost. In a paused cluster, its server may go on.
@@ -404,9 +395,9 @@ impl PoolKeeper {
         match &read {
             Err((_, Some(error))) => {
                 let way_out = "correct that; until then, its pool is closed";
-                self.background.retries.failed(READ_CATALOG, &format!("{error:#}"), way_out);
+                self.background.problems.note(Kind::ReadPoolRoles, Some(format!("{error:#}")), way_out);
             }
-            _ => self.background.retries.succeeded(READ_CATALOG),
+            _ => self.background.problems.clear(Kind::ReadPoolRoles),
         }
         match read {
             Ok(()) => self.patience = Patience::new(Moment::now()),

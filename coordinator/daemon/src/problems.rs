@@ -1,22 +1,12 @@
-//! Work that this node repeats without success. After a minute it is shown by `list`, `why`,
-//! `/patroni` and the metrics.
-//!
-//! All code that repeats work reports here, from any task; clones share one list:
-//!
-//! ```text
-//! self.retries.failed("write the member record", &error, "make room in the store");
-//! self.retries.succeeded("write the member record");
-//! ```
-//!
-//! The first text completes "has tried since 10:03 to …" and must not change between tries. The
-//! cause is one sentence. The way out says what the operator can do. Use [`Retries::state`] for a
-//! lasting state that is not a repeated try.
+//! The lasting problems of this member, for `list`, `why`, `/patroni`, the metrics and the events. The kind of a
+//! problem says when it is shown.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use matriarch_api::problem::{Kind, Nature, Problem, Topic};
 use matriarch_api::status::Retrying;
 use matriarch_api::wall_clock;
 use matriarch_config::private_text;
@@ -31,12 +21,9 @@ const GIVE_UP_INTERVALS: u32 = 3;
 /// The shortest time after which work counts as given up.
 const MIN_GIVE_UP_TIME: Duration = Duration::from_secs(90);
 
-/// Name of this work in the list. The start of the daemon reports it too.
-pub const STORE: &str = "reach the store";
-
-/// The failures in a row of each kind of work. Clones are the same list.
+/// The problems of this member. Clones are the same list.
 #[derive(Debug, Clone, Default)]
-pub struct Retries(Arc<Mutex<BTreeMap<String, FailingWork>>>);
+pub struct Problems(Arc<Mutex<BTreeMap<Topic, FailingWork>>>);
 
 /// One kind of failing work.
 #[derive(Debug)]
@@ -65,51 +52,49 @@ impl FailingWork {
     }
 }
 
-impl Retries {
-    /// Notes a failed try. `what` completes "has tried to …".
-    pub fn failed(&self, what: impl Into<String>, cause: &impl Display, way_out: &str) {
-        self.failed_with_new_cause(what, cause, way_out);
-    }
-
-    /// Notes a failed try like [`Retries::failed`]. Returns true if the cause is new, so that it can
-    /// be logged once.
-    pub fn failed_with_new_cause(
-        &self,
-        what: impl Into<String>,
-        cause: &impl Display,
-        way_out: &str,
-    ) -> bool {
-        self.note(what.into(), &cause.to_string(), way_out, 1, Moment::now())
-    }
-
-    /// Notes that the work succeeded, or is not needed any more.
-    pub fn succeeded(&self, what: &str) {
-        self.list().remove(what);
-    }
-
-    /// Notes a bad state with its cause. Without a cause, the state has ended.
-    pub fn state(&self, what: &str, cause: Option<String>, way_out: &str) {
+impl Problems {
+    /// Notes a problem, or without a cause its end. Returns true if the cause is new, so that it can be logged once.
+    /// An alarm is logged here.
+    pub fn note(&self, topic: impl Into<Topic>, cause: Option<impl Display>, remedy: &str) -> bool {
         match cause {
-            Some(cause) => {
-                self.note(what.to_owned(), &cause, way_out, 0, Moment::now());
+            Some(cause) => self.report(topic.into().because(cause, remedy)),
+            None => {
+                self.clear(topic);
+                false
             }
-            None => self.succeeded(what),
         }
     }
 
-    /// Like [`Retries::state`], for a state that only an operator can end. It is reported at once. Returns true if it
-    /// has just begun.
-    pub fn alarm(&self, what: &str, cause: Option<String>, way_out: &str) -> bool {
-        self.state(what, cause, way_out);
-        self.list().get_mut(what).is_some_and(|failing| !std::mem::replace(&mut failing.is_alarm, true))
+    /// Like [`Self::note`] with a cause.
+    pub fn report(&self, problem: Problem) -> bool {
+        self.report_since(problem, Moment::now())
     }
 
-    /// Notes a bad state that has begun earlier, so that it is reported a minute after its beginning.
-    pub fn state_since(&self, what: &str, cause: &str, way_out: &str, since: Moment) {
-        self.note(what.to_owned(), cause, way_out, 0, since);
+    /// Notes that a problem has ended.
+    pub fn clear(&self, topic: impl Into<Topic>) {
+        self.list().remove(&topic.into());
     }
 
-    fn note(&self, what: String, cause: &str, way_out: &str, tries: u32, now: Moment) -> bool {
+    /// Shows a known problem at once. Returns true if it was not yet.
+    pub fn escalate(&self, topic: impl Into<Topic>) -> bool {
+        self.list()
+            .get_mut(&topic.into())
+            .is_some_and(|failing| !std::mem::replace(&mut failing.is_alarm, true))
+    }
+
+    /// Like [`Self::report`], for a problem that has begun earlier.
+    pub fn report_since(&self, problem: Problem, since: Moment) -> bool {
+        let (topic, Problem { kind, cause, remedy, .. }) = (problem.topic(), problem);
+        let tries = matches!(kind.nature(), Nature::Repeated(_)).into();
+        let is_new = self.add(topic.clone(), &cause, &remedy, tries, since);
+        if matches!(kind.nature(), Nature::Alarm(_)) && self.escalate(topic) {
+            let start = if kind == Kind::Unfit { "this member is unfit, because " } else { "" };
+            tracing::error!("{start}{cause}: {remedy}");
+        }
+        is_new
+    }
+
+    fn add(&self, what: Topic, cause: &str, way_out: &str, tries: u32, now: Moment) -> bool {
         let cause = summary(cause);
         let mut list = self.list();
         list.retain(|_, failing| !failing.is_over(now));
@@ -146,7 +131,9 @@ impl Retries {
             .filter(|(_, failing)| is_reported(failing))
             .map(|(what, failing)| {
                 let retrying = Retrying {
-                    what: what.clone(),
+                    kind: what.kind,
+                    subject: what.subject.clone(),
+                    what: what.work(),
                     since: epoch_of(failing.since, now),
                     tries: failing.tries,
                     cause: failing.cause.clone(),
@@ -159,20 +146,19 @@ impl Retries {
         entries.into_iter().map(|(_, retrying)| retrying).collect()
     }
 
-    /// Returns true if this work fails, or this bad state lasts.
-    pub fn is_known(&self, what: &str) -> bool {
-        self.list().contains_key(what)
+    /// Returns true if this problem lasts.
+    pub fn is_known(&self, topic: impl Into<Topic>) -> bool {
+        self.list().contains_key(&topic.into())
     }
 
-    /// Returns the work that fails now and begins with these words, with the causes. It does not wait
-    /// for a minute.
-    pub fn failing(&self, prefix: &str) -> Vec<(String, String)> {
+    /// Returns the problems of these kinds, also those that are not shown yet.
+    pub fn of_kinds(&self, kinds: &[Kind]) -> Vec<Problem> {
         let list = self.list();
-        let found = list.iter().filter(|(what, _)| what.starts_with(prefix));
-        found.map(|(what, failing)| (what.clone(), failing.cause.clone())).collect()
+        let found = list.iter().filter(|(topic, _)| kinds.contains(&topic.kind));
+        found.map(|(topic, failing)| topic.clone().because(&failing.cause, &failing.way_out)).collect()
     }
 
-    fn list(&self) -> MutexGuard<'_, BTreeMap<String, FailingWork>> {
+    fn list(&self) -> MutexGuard<'_, BTreeMap<Topic, FailingWork>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -228,8 +214,8 @@ mod tests {
         Moment::default() + Duration::from_secs(10_000 + seconds)
     }
 
-    fn reported(retries: &Retries, now: u64) -> Vec<(String, u32, String)> {
-        retries.reported(at(now)).into_iter().map(|one| (one.what, one.tries, one.cause)).collect()
+    fn reported(problems: &Problems, now: u64) -> Vec<(String, u32, String)> {
+        problems.reported(at(now)).into_iter().map(|one| (one.subject, one.tries, one.cause)).collect()
     }
 
     #[test]
@@ -248,37 +234,39 @@ mod tests {
 
     #[test]
     fn a_failure_is_told_after_a_minute_and_until_a_success() {
-        let retries = Retries::default();
-        let fail = |what: &str, cause: &str, now| retries.note(what.into(), cause, "mend it", 1, at(now));
+        let problems = Problems::default();
+        let fail = |what: &str, cause: &str, now| {
+            problems.add(Kind::RunCallback.of(what), cause, "mend it", 1, at(now))
+        };
         fail("write", "no room", 0);
         fail("write", "no room", 30);
-        assert_eq!(reported(&retries, 59), []);
-        assert_eq!(reported(&retries, 60), [("write".into(), 2, "no room".into())]);
+        assert_eq!(reported(&problems, 59), []);
+        assert_eq!(reported(&problems, 60), [("write".into(), 2, "no room".into())]);
         fail("write", "refused", 61);
-        assert_eq!(reported(&retries, 62), [("write".into(), 3, "refused".into())], "the newest cause");
-        retries.succeeded("write");
+        assert_eq!(reported(&problems, 62), [("write".into(), 3, "refused".into())], "the newest cause");
+        problems.clear(Kind::RunCallback.of("write"));
         fail("write", "no room", 70);
-        assert_eq!(reported(&retries, 129), [], "another row of failures");
+        assert_eq!(reported(&problems, 129), [], "another row of failures");
     }
 
     #[test]
     fn what_fails_once_is_not_tried_again_and_what_is_given_up_is_forgotten() {
-        let retries = Retries::default();
-        retries.note("call".into(), "no such program", "", 1, at(0));
-        assert_eq!(reported(&retries, 100), []);
-        retries.note("call".into(), "no such program", "", 1, at(100));
-        assert_eq!(reported(&retries, 400).len(), 1);
-        assert_eq!(reported(&retries, 401), [], "it was tried every 100 s before");
+        let problems = Problems::default();
+        problems.add(Kind::RunCallback.of("call"), "no such program", "", 1, at(0));
+        assert_eq!(reported(&problems, 100), []);
+        problems.add(Kind::RunCallback.of("call"), "no such program", "", 1, at(100));
+        assert_eq!(reported(&problems, 400).len(), 1);
+        assert_eq!(reported(&problems, 401), [], "it was tried every 100 s before");
     }
 
     #[test]
     fn a_state_lasts_until_it_is_said_to_have_ended_and_numbers_change_no_cause() {
-        let retries = Retries::default();
-        retries.note("receive".into(), "nothing after 0/3000148", "", 0, at(0));
-        retries.note("receive".into(), "nothing after 0/30001F0", "", 0, at(50));
-        assert_eq!(reported(&retries, 5000), [("receive".into(), 0, "nothing after 0/3000148".into())]);
-        retries.state("receive", None, "");
-        assert_eq!(reported(&retries, 5001), []);
+        let problems = Problems::default();
+        problems.add(Kind::RunCallback.of("receive"), "nothing after 0/3000148", "", 0, at(0));
+        problems.add(Kind::RunCallback.of("receive"), "nothing after 0/30001F0", "", 0, at(50));
+        assert_eq!(reported(&problems, 5000), [("receive".into(), 0, "nothing after 0/3000148".into())]);
+        problems.clear(Kind::RunCallback.of("receive"));
+        assert_eq!(reported(&problems, 5001), []);
     }
 
     #[test]
