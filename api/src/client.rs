@@ -359,7 +359,9 @@ impl ClientPool {
             head.headers.extend(value.map(|value| (name, value.clone())));
         }
         let request = || Request::from_parts(head.clone(), Full::new(call.body.clone().unwrap_or_default()));
-        let (origin, failed) = (call.origin(), |cause| call.failed(anyhow::Error::from_boxed(cause)));
+        // Only the thread that has opened a socket wakes its users, and that one may be busy.
+        let origin = format!("{} {:?}", call.origin(), std::thread::current().id());
+        let failed = |cause| call.failed(anyhow::Error::from_boxed(cause));
         if (call.method == Method::GET || signature.is_some())
             && let Some(connection) = self.idle_connection(&origin)
         {

@@ -253,6 +253,16 @@ pub struct Retrying {
 }
 
 impl NodeStatus {
+    /// Adds what the services have written into the last status.
+    #[must_use]
+    pub fn with_reports_of(mut self, last: &Self) -> Self {
+        self.backups = Arc::clone(&last.backups);
+        let (own, last) = (&mut self.postgres, &last.postgres);
+        (own.statistics, own.sessions) = (Arc::clone(&last.statistics), last.sessions.clone());
+        (own.pool_waits, own.warmth) = (last.pool_waits, last.warmth);
+        self
+    }
+
     /// The status of a node before its first check.
     #[must_use]
     pub fn unknown(scope: String, name: NodeName) -> Self {

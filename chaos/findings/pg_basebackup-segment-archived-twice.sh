@@ -7,7 +7,7 @@
 # backup as archived. A checkpoint after the promotion finds it without a mark, and queues it.
 #
 # For you: let archive_command succeed if the archive has an identical file. matriarch marks the segments of
-# a new copy (coordinator/daemon/src/jobs/archive.rs).
+# a new copy (coordinator/node/src/jobs/archive.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

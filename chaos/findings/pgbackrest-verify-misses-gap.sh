@@ -7,7 +7,7 @@
 #
 # For you: a good result of verify does not prove that you can restore to the present. Compare the names
 # of the archived segments, or restore as a test. matriarch does both
-# (coordinator/daemon/src/backup/archive_gaps.rs, verify_report.rs and drill.rs).
+# (coordinator/services/src/backup/archive_gaps.rs, verify_report.rs and drill.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 finish() {

@@ -8,7 +8,7 @@
 #
 # For you: after an upgrade, a check of the backups that reads this JSON fails because of a misspelt option
 # that did no harm before. matriarch looks for the warning in both outputs, and skips it before the JSON
-# (coordinator/daemon/src/backup/pgbackrest.rs).
+# (coordinator/services/src/backup/pgbackrest.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 trap 'rm -rf "$dir"' EXIT

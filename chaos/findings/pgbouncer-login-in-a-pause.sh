@@ -11,7 +11,7 @@
 #
 # For you: with min_pool_size, pause the whole PgBouncer and not one database. If you pause by name, set
 # min_pool_size = 0, and send RECONNECT only right before RESUME. Applications must still be ready to connect again.
-# matriarch warns of min_pool_size (coordinator/daemon/src/pgbouncer/link.rs).
+# matriarch warns of min_pool_size (coordinator/services/src/pgbouncer/link.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

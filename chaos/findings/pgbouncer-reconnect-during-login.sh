@@ -8,7 +8,7 @@
 # failing, cached error: connect string changed". Here pre_auth_delay makes the login slow.
 #
 # For you: in a switchover, run RECONNECT between PAUSE and RESUME, and only once. With pgbouncer: in its
-# configuration, matriarch does that (coordinator/daemon/src/pgbouncer/link.rs).
+# configuration, matriarch does that (coordinator/services/src/pgbouncer/link.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 servers=()

@@ -7,7 +7,7 @@
 #
 # For you: if the delay has not passed at a RESUME, and all clients wait already, they wait up to 0.33 s longer.
 # So choose a value that is shorter than the outage. With pgbouncer: in its configuration, matriarch sets 0.01 s
-# for a while after each failure (coordinator/daemon/src/pgbouncer/link.rs).
+# for a while after each failure (coordinator/services/src/pgbouncer/link.rs).
 set -u
 dir=$(mktemp -d) || exit 2
 server=

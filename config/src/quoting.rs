@@ -1,5 +1,5 @@
 //! Writes values in the formats of other programs. Each format has one function here, so that no value can add a line
-//! or a keyword. `coordinator/daemon/src/tests/quoting.rs` reads the results back with the real programs.
+//! or a keyword. `coordinator/node/src/tests/quoting.rs` reads the results back with the real programs.
 
 /// The characters that end a value of a connection string: those of `isspace`, which libpq uses.
 pub const LIBPQ_SPACES: &str = " \t\n\x0B\x0C\r";

@@ -141,7 +141,8 @@ kinds! {
     ReadPendingRestarts: Repeated("check which parameters need a restart"),
     StartWithSettings: Lasting("start Postgres with the current settings, so it runs with those of its last start"),
     OverriddenSettings: Lasting("use the settings of the cluster"),
-    ApplySettingsFile: Lasting("apply the settings file"),
+    ApplySettingsFile: Alarm("apply the settings file"),
+    AwaitSettingsFile: Lasting("apply the settings file"),
     CreateDeclared: Alarm("create the declared roles and databases"),
     ReadDeclaredPasswords: Lasting("read the passwords of the declared roles"),
     BeginRestart: Lasting("begin the pending restart"),
@@ -188,6 +189,7 @@ kinds! {
     RunCallback: Repeated("run {}"),
     SendEvents: Repeated("send events to {}"),
     SaveEvents: Repeated("save the events that were not sent yet"),
+    BlockedServices: Alarm("run the services of the thread \"{}\""),
     RunService: Alarm("run the service \"{}\""),
 
     NoStore: State(Some(Help::Store)),

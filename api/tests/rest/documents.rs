@@ -432,6 +432,8 @@ fn why_names_the_reason_and_every_obstacle() {
 #[test]
 fn failures_in_a_row_are_told_in_every_document() {
     let one = Retrying {
+        kind: matriarch_api::problem::Kind::ReachStore,
+        subject: String::new(),
         what: "reach the store".to_owned(),
         since: 1_795_158_110,
         tries: 7,

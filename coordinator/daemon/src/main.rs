@@ -1,36 +1,13 @@
-//! The daemon. It runs next to one Postgres server, observes it and executes decisions. The
-//! decisions are made in `matriarch_core`.
+//! The daemon. It runs next to one Postgres server, starts the node and the services, and joins them to the REST API.
 
-mod background;
-mod backup;
 mod commands;
-mod data_dir;
-mod declared;
-mod events;
-mod instance;
-mod jobs;
-mod keyring;
-mod kubernetes;
-mod lease;
-mod log;
+#[cfg(test)]
+mod formats;
 #[cfg(test)]
 #[path = "../../../packaging/manual.rs"]
 mod manual;
-mod monitor;
-mod node;
-mod pgbouncer;
-mod problems;
-mod recorder;
 mod rest;
-mod service;
-mod settings;
-mod settings_file;
 mod startup;
-mod store;
-#[cfg(test)]
-mod tests;
-mod upgrade;
-mod warm;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -117,7 +94,7 @@ enum DaemonCommand {
         configfile: Option<PathBuf>,
     },
     /// Read an entry of the quarantine with psql or another client, from a temporary copy
-    Inspect(backup::inspect::InspectArgs),
+    Inspect(matriarch_services::backup::inspect::InspectArgs),
     /// Protect the shells of this host: the prompt shows the role, and rm and mv refuse data
     /// directories
     #[command(disable_help_flag = true)]
@@ -170,7 +147,7 @@ fn main() -> ExitCode {
             let file = config_file(args.config.clone());
             run(async {
                 commands::as_owner_of(file.as_deref(), async || {
-                    backup::inspect::run(file.as_deref(), &args).await
+                    matriarch_services::backup::inspect::run(file.as_deref(), &args).await
                 })
             })
         }

@@ -15,3 +15,6 @@ mod program_output;
 pub mod sched_setattr;
 mod system_calls;
 pub mod systemd;
+
+/// The target in the log for errors that Patroni logs as CRITICAL.
+pub const CRITICAL: &str = "critical";

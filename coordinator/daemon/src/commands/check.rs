@@ -7,12 +7,12 @@ use std::path::Path;
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::server::ServerSettings;
 use matriarch_config::{ClusterConfig, NodeConfig, SettingsFile, StoreConfig, SynchronousMode};
+use matriarch_member::settings;
+use matriarch_member::settings::Settings;
+use matriarch_member::settings::source::ConfigSource;
 use matriarch_os::operator_command;
 use matriarch_postgres::paths;
 
-use crate::settings;
-use crate::settings::Settings;
-use crate::settings::source::ConfigSource;
 use crate::startup::data_dir_lock;
 
 /// Prints all problems of a configuration. The exit status is 1 if it cannot be used.

@@ -10,17 +10,19 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_config::{AUTHORITY_FILE, NODE_FILE, NewNode, PASSWORD_FILES, PORTS, Secret, read_password};
+use matriarch_member::settings::programs::usual_directories;
+use matriarch_node::keyring::authority::Authority;
 use matriarch_postgres::{Paths, files};
+use matriarch_services::backup::RestoreFromArgs;
+use matriarch_services::kubernetes::{
+    VOTERS, {self},
+};
 use serde_json::{Value, json};
 
 use super::generate_config::{
     DEFAULT_SCOPE, NewMember, count_databases, member, own_host, own_user, prepare_restore,
 };
 use super::new_files::{FileOwner, directories};
-use crate::backup::RestoreFromArgs;
-use crate::keyring::authority::Authority;
-use crate::kubernetes::{self, VOTERS};
-use crate::settings::programs::usual_directories;
 
 /// Where the password files are mounted.
 const SECRETS: &str = "/run/secrets/matriarch";
@@ -190,7 +192,7 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
         changes: Some(changes.into()),
         is_witness: false,
         size: None,
-        has_pool: crate::pgbouncer::program().is_some(),
+        has_pool: matriarch_services::pgbouncer::program().is_some(),
     })
 }
 

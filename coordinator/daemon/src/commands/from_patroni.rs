@@ -12,11 +12,11 @@ use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_config::{Address, NewNode, NodeConfig, NodeName, PORTS, PatroniFile, StoreVoter, WITNESS};
 use matriarch_dcs::PeerAnswer;
 use matriarch_dcs::url::{call_url, rest_address};
+use matriarch_member::settings;
 use serde_json::{Value, json};
 
 use super::generate_config::NewClusterArgs;
 use super::new_files::{FileOwner, PASSWORDS, is_local, new_password};
-use crate::settings;
 use crate::startup::patroni;
 
 /// Timeout for one answer of Patroni.

@@ -22,11 +22,13 @@ use matriarch_config::{
 use matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, Conninfo, PostgresLogin, ServerProof, files};
+use matriarch_services::backup::RestoreFromArgs;
 
 use super::host_size;
 use super::new_files::{FileOwner, PASSWORDS, directories, is_local, new_password};
-use super::running_server::{self, FoundServer};
-use crate::backup::RestoreFromArgs;
+use super::running_server::{
+    FoundServer, {self},
+};
 
 /// libpq keywords that are copied to the configuration, with their environment variables.
 const COPIED_OPTIONS: [(&str, &str); 10] = [
@@ -406,7 +408,7 @@ pub async fn of_new_cluster(
         changes: None,
         is_witness: own.name.starts_with(WITNESS),
         size: None,
-        has_pool: crate::pgbouncer::program().is_some(),
+        has_pool: matriarch_services::pgbouncer::program().is_some(),
     };
     if let (Some(file), Some(dir)) = (&file, dir) {
         ensure!(!file.try_exists()?, "{} was not written: specify a new file", file.display());

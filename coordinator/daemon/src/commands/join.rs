@@ -8,13 +8,13 @@ use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::tls::VerifyServer;
 use matriarch_api::{get, invitations};
 use matriarch_config::{AUTHORITY_FILE, Invitation, NODE_FILE, Secret};
+use matriarch_member::settings;
+use matriarch_node::keyring::authority::Authority;
 use matriarch_os::program::Program;
 use matriarch_postgres::parameters;
 use rustix::fs::{Access, access};
 
 use super::new_files::{FileOwner, PASSWORDS, directories, is_local};
-use crate::keyring::authority::Authority;
-use crate::settings;
 
 /// Time limit for the answer of the member, and for systemd.
 const TIMEOUT: Duration = Duration::from_secs(20);

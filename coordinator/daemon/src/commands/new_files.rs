@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use matriarch_config::{AUTHORITY_FILE, PASSWORD_FILES, Secret, WITNESS_PASSWORD_FILE};
+use matriarch_node::keyring::authority::Authority;
+use matriarch_node::keyring::files::write_authority;
 use matriarch_postgres::files;
 use rustix::process::{Gid, Uid};
-
-use crate::keyring::authority::Authority;
-use crate::keyring::files::write_authority;
 
 /// The directory of the password files, next to the configuration.
 pub(super) const PASSWORDS: &str = "passwords";

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use matriarch_config::{AUTHORITY_FILE, NewNode, RunningServer, STRICT_MEMBERS, Secret};
-use matriarch_postgres::roles::{self, StoredPassword};
+use matriarch_member::settings::source;
+use matriarch_postgres::roles::{
+    StoredPassword, {self},
+};
 use matriarch_postgres::{Paths, PostgresSession};
 use serde_json::Value;
 
 use super::new_files::FileOwner;
-use crate::settings::source;
 
 /// The settings that the other hosts take from this server. The file is beside the passwords, so it is copied with
 /// them.

@@ -5,10 +5,10 @@ use std::{fs, io};
 
 use anyhow::Context as _;
 use matriarch_config::ClusterConfig;
+use matriarch_member::settings::source;
+use matriarch_node::node::foreign_start::DATA_DIR_FILE;
 use matriarch_postgres::{Paths, foreign_start};
 
-use crate::node::foreign_start::DATA_DIR_FILE;
-use crate::settings::source;
 use crate::startup::data_dir_lock;
 
 /// Writes `standby.signal` for the stopped primaries of these state directories. Reads no configuration, because an

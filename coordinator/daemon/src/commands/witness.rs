@@ -6,11 +6,10 @@ use std::path::Path;
 use anyhow::bail;
 use matriarch_config::WitnessConfig;
 use matriarch_dcs::EmbeddedMember;
+use matriarch_member::log;
+use matriarch_node::store::StoreConnection;
 use matriarch_os::systemd;
 use matriarch_os::systemd::Signal;
-
-use crate::log;
-use crate::store::StoreConnection;
 
 /// Runs the witness until it is stopped. Returns the exit status.
 ///

@@ -17,16 +17,16 @@ use matriarch_core::data_dir::approval::{
     Approval, ApprovalDenial, ApprovalLevel, ApprovalRequest, ApprovalSubject, ProtectedAction, VerifiedUser,
 };
 use matriarch_core::data_dir::{PurgeAuthorization, approval};
+use matriarch_data_dir as data_dir;
+use matriarch_data_dir::approvals::{ApprovalError, StoredApproval, UNPROTECTED_TIME};
+use matriarch_data_dir::{DataDirError, approvals, audit as audit_log, list, purge};
+use matriarch_member::evidence;
 use matriarch_postgres::{Paths, run_blocking};
+use matriarch_services::quarantine::{PurgeOrder, QuarantineTask};
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use crate::data_dir::approvals::{ApprovalError, StoredApproval, UNPROTECTED_TIME};
-use crate::data_dir::{DataDirError, approvals, audit as audit_log, list, purge};
-use crate::jobs::purge::PurgeOrder;
-use crate::jobs::quarantine_worker::QuarantineTask;
 use crate::rest::CommandRunner;
-use crate::{data_dir, jobs};
 
 /// How long the approval of a purge waits for its end.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -157,10 +157,10 @@ impl CommandRunner {
     async fn required_approval(&self, entry: &str) -> Result<ApprovalLevel, CommandReply> {
         let (answer, reply) = oneshot::channel();
         let quarantine_task = QuarantineTask::RequiredApproval { entry: entry.to_owned(), answer };
-        let sent = self.quarantine_tasks.send(quarantine_task).await;
-        match reply.await {
-            Ok(reply) if sent.is_ok() => reply.map_err(|why| CommandReply::text(409, why)),
-            _ => Err(CommandReply::text(503, "the node is stopping; try again")),
+        self.quarantine_tasks.post(quarantine_task);
+        match tokio::time::timeout(TIMEOUT, reply).await {
+            Ok(Ok(reply)) => reply.map_err(|why| CommandReply::text(409, why)),
+            _ => Err(CommandReply::text(503, "the quarantine does not answer: see matriarchctl list")),
         }
     }
 
@@ -198,10 +198,7 @@ impl CommandRunner {
             why: request.reason.clone(),
         };
         let stopping = |_| "the node is stopping; ask again".to_owned();
-        self.quarantine_tasks
-            .send(QuarantineTask::Purge { order, answer })
-            .await
-            .map_err(|_| "the node is stopping; ask again")?;
+        self.quarantine_tasks.post(QuarantineTask::Purge { order, answer });
         match tokio::time::timeout(TIMEOUT, done).await {
             Ok(done) => {
                 done.map_err(stopping)?.map(|bytes| format!("{entry} is gone, {bytes} bytes are free"))
@@ -313,7 +310,7 @@ impl CommandRunner {
         }
         let known =
             self.seen.borrow().view.as_ref().and_then(|view| view.protection.audits.get(&me).cloned());
-        jobs::record_in_store(&me, &paths, &self.dcs, known.as_deref()).await;
+        evidence::record_in_store(&me, &paths, &self.dcs, known.as_deref()).await;
     }
 }
 

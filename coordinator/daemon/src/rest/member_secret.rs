@@ -8,10 +8,9 @@ use matriarch_api::client::RestClient;
 use matriarch_api::problem::Kind;
 use matriarch_config::Secret;
 use matriarch_dcs::{Dcs, StoreError, WatchedView};
+use matriarch_member::problems::Problems;
 use matriarch_postgres::files;
 use tokio::sync::watch;
-
-use crate::problems::Problems;
 
 /// Delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

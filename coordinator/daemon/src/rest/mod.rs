@@ -16,15 +16,17 @@ use matriarch_api::status::{NodeStatus, WalPosition};
 use matriarch_config::patch;
 use matriarch_core::voter::{LocalState, PromiseRefusal};
 use matriarch_dcs::{ClusterView, Dcs, Lsn, StoreError, WatchedView};
+use matriarch_member::lease_state::LeaseState;
+use matriarch_member::problems::Problems;
+use matriarch_member::settings::trial::{
+    ConfigTrial, {self},
+};
+use matriarch_member::shared::Mailbox;
+use matriarch_node::node::failsafe::{Promises, last_server_state, read_request};
+use matriarch_services::quarantine::QuarantineTask;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-
-use crate::jobs::quarantine_worker::QuarantineTask;
-use crate::lease::LeaseState;
-use crate::node::failsafe::{Promises, last_server_state, read_request};
-use crate::problems::Problems;
-use crate::settings::trial::{self, ConfigTrial};
 
 /// The parts that REST commands need.
 pub struct CommandQueue {
@@ -41,7 +43,7 @@ pub struct CommandQueue {
     /// Sends commands to the node's loop.
     pub to_node: mpsc::Sender<PendingCommand>,
     /// Sends work to the quarantine worker.
-    pub quarantine_tasks: mpsc::Sender<QuarantineTask>,
+    pub quarantine_tasks: Mailbox<QuarantineTask>,
     /// Promises of this node in failsafe mode.
     pub promises: Arc<Promises>,
     /// State of the leader lease.
@@ -106,7 +108,7 @@ struct CommandRunner {
     promises: Arc<Promises>,
     lease: watch::Receiver<LeaseState>,
     records: RecordLocations,
-    quarantine_tasks: mpsc::Sender<QuarantineTask>,
+    quarantine_tasks: Mailbox<QuarantineTask>,
     trial: Option<ConfigTrial>,
     problems: Problems,
 }
@@ -124,7 +126,7 @@ impl CommandRunner {
             RestCommand::Keyring { request, from } => {
                 let Some(trial) = &self.trial else { return CommandReply::text(503, "") };
                 let cluster = (self.records.paths.clone(), self.status.borrow().scope.clone());
-                return crate::keyring::exchange::answer(
+                return matriarch_node::keyring::exchange::answer(
                     trial.source.without_server(),
                     cluster,
                     request,
@@ -294,17 +296,17 @@ mod tests {
     use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
     use matriarch_api::status::{NodeStatus, PostgresStatus};
     use matriarch_config::NodeName;
-    use matriarch_dcs::PostgresRole;
-    use matriarch_dcs::{ClusterKeys, Dcs, FaultQueue, MemoryStore, RequestFault, RequestKind, WatchedView};
+    use matriarch_dcs::{
+        ClusterKeys, Dcs, FaultQueue, MemoryStore, PostgresRole, RequestFault, RequestKind, WatchedView,
+    };
+    use matriarch_member::lease_state::LeaseState;
+    use matriarch_node::node::failsafe::Promises;
     use matriarch_postgres::Paths;
     use serde_json::{Value, json};
     use tokio::sync::{mpsc, oneshot, watch};
     use tokio::task::JoinSet;
 
-    use super::RecordLocations;
-    use super::{CommandQueue, CommandRunner};
-    use crate::lease::LeaseState;
-    use crate::node::failsafe::Promises;
+    use super::{CommandQueue, CommandRunner, RecordLocations};
 
     const BASE: &str = "/service/batman/";
 
@@ -372,7 +374,7 @@ mod tests {
                 Duration::from_secs(10),
             ));
             let records = RecordLocations { paths: paths.clone(), quarantine: paths.beside(".quarantine") };
-            let (quarantine_tasks, _) = mpsc::channel(1);
+            let quarantine_tasks = Mailbox::default();
             let runner = CommandRunner {
                 dcs: dcs.clone(),
                 seen: seen.clone(),
@@ -383,7 +385,7 @@ mod tests {
                 records: records.clone(),
                 quarantine_tasks: quarantine_tasks.clone(),
                 trial: None,
-                problems: crate::problems::Problems::default(),
+                problems: matriarch_member::problems::Problems::default(),
             };
             let commands = CommandQueue {
                 dcs: dcs.clone(),
@@ -397,7 +399,7 @@ mod tests {
                 lease: held,
                 records,
                 trial: None,
-                problems: crate::problems::Problems::default(),
+                problems: matriarch_member::problems::Problems::default(),
             };
             tasks.spawn(commands.run());
             Self {

@@ -9,9 +9,9 @@ use matriarch_api::wall_clock;
 use matriarch_config::ClusterConfig;
 use matriarch_core::operation;
 use matriarch_dcs::{ClusterView, Operation, Restore, Revision, Work};
+use matriarch_node::keyring::steps;
 use matriarch_postgres::run_blocking;
 
-use crate::keyring::steps;
 use crate::rest::{CommandRunner, unreachable_store};
 
 /// How often a write is tried. A member may write the next phase at the same time.

@@ -427,8 +427,7 @@ impl<'a> HandoverWatch<'a> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use matriarch_dcs::PeerLimits;
-    use matriarch_dcs::{Epoch, Leader, SyncState, Versioned};
+    use matriarch_dcs::{Epoch, Leader, PeerLimits, SyncState, Versioned};
     use serde_json::{Value, json};
 
     use super::*;

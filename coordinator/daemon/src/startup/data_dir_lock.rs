@@ -8,12 +8,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use matriarch_config::NodeName;
+use matriarch_data_dir as data_dir;
+use matriarch_node::lease::error_chain;
 use matriarch_postgres::{Paths, files, initdb, run_blocking};
 use rustix::fs::{Access, FlockOperation};
 use rustix::io::Errno;
-
-use crate::data_dir;
-use crate::lease::error_chain;
 
 /// Returns why this user cannot write beside the data directory. Patroni does not need that.
 pub fn obstacle(paths: &Paths) -> Option<String> {
@@ -97,7 +96,7 @@ fn rename_former_quarantine(paths: &Paths, quarantine: &Path) -> std::io::Result
 /// # Errors
 /// If a directory is partly moved and the move cannot be finished. Postgres must not start on it.
 pub async fn clean_up(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow::Result<()> {
-    crate::jobs::upgrade::repair(paths).await?;
+    matriarch_node::jobs::upgrade::repair(paths).await?;
     let (owned, quarantine, me) = (paths.clone(), quarantine.to_owned(), me.to_string());
     let moved = run_blocking(move || {
         rename_former_quarantine(&owned, &quarantine)?;

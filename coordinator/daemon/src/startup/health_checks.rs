@@ -4,7 +4,9 @@
 //! The old daemon leaves the process `matriarch health-checks` behind. That process ends when the next daemon can
 //! answer, when the postmaster ends, or with the lease.
 
-use std::io::{self, Write as _};
+use std::io::{
+    Write as _, {self},
+};
 use std::net::TcpListener;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
@@ -19,6 +21,9 @@ use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
 use matriarch_api::status::{LeaseStatus, NodeStatus, ServerInfo, WalPosition};
 use matriarch_config::NodeConfig;
 use matriarch_dcs::{Epoch, Lsn, Moment, PostgresRole, PostgresState, WatchedView};
+use matriarch_member::settings;
+use matriarch_member::settings::source::ConfigSource;
+use matriarch_node::lease::fencer::{FencerLaunch, receive_rest_port, send_rest_port};
 use matriarch_os::pidfd::Pidfd;
 use matriarch_postgres::{FoundProcesses, files, process, run_blocking};
 use rustix::event::Timespec;
@@ -26,10 +31,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-
-use crate::lease::fencer::{FencerLaunch, receive_rest_port, send_rest_port};
-use crate::settings;
-use crate::settings::source::ConfigSource;
 
 /// Name of the process's Unix socket, in the private folder of the fencer.
 const SOCKET: &str = "health-checks";

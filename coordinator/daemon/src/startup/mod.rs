@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use futures::FutureExt as _;
 use matriarch_api::client::{CallError, RestClient};
 use matriarch_api::command::PendingCommand;
 use matriarch_api::recording::{FORMAT, RecentDecisions, RecordingHeader};
@@ -21,31 +22,36 @@ use matriarch_api::status::NodeStatus;
 use matriarch_config::{ClusterConfig, LoadedConfig, NodeConfig};
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, PeerAnswer, Timeline, WatchedView, grace};
 use matriarch_fencing::test_faults;
+use matriarch_member::problems::Problems;
+use matriarch_member::settings::source::ConfigSource;
+use matriarch_member::settings::trial::ConfigTrial;
+use matriarch_member::settings::{Settings, source};
+use matriarch_member::shared::{Mailbox, Shared};
+use matriarch_member::{log, settings};
+use matriarch_node::lease::fencer::supervisor::FencerLink;
+use matriarch_node::lease::fencer::{FencerLaunch, firewall, inherited_rest_port, saved_deadline};
+use matriarch_node::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
+use matriarch_node::node::configuration::Configuration;
+use matriarch_node::node::decisions::{Decisions, SavedMemory};
+use matriarch_node::node::failsafe::Promises;
+use matriarch_node::node::foreign_start::{disable_debian_service, save_data_dir_path, set_standby_only};
+use matriarch_node::node::requests::Requests;
+use matriarch_node::node::{Node, NodeParts};
+use matriarch_node::recorder::Recorder;
+use matriarch_node::store::{StoreAccess, StoreConnection};
+use matriarch_node::{keyring, store};
 use matriarch_os::systemd::Signal;
 use matriarch_os::{malloc, systemd};
 use matriarch_postgres::parameters::ParameterCatalog;
 use matriarch_postgres::{Paths, foreign_start, parameters, run_blocking};
+use matriarch_services::Services;
+use matriarch_services::quarantine::QuarantineTask;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::jobs::quarantine_worker::QuarantineWorker;
-use crate::lease::fencer::supervisor::FencerLink;
-use crate::lease::fencer::{FencerLaunch, firewall, inherited_rest_port, saved_deadline};
-use crate::lease::{LeaseFlags, LeaseHandle, LeaseSettings};
-use crate::node::configuration::Configuration;
-use crate::node::decisions::{Decisions, SavedMemory};
-use crate::node::failsafe::Promises;
-use crate::node::foreign_start::{disable_debian_service, save_data_dir_path, set_standby_only};
-use crate::node::requests::Requests;
-use crate::node::{Node, NodeParts};
-use crate::problems::Problems;
-use crate::recorder::Recorder;
+use crate::rest;
 use crate::rest::member_secret;
-use crate::settings::source::ConfigSource;
-use crate::settings::{Settings, source};
 use crate::startup::health_checks::HealthCheckProcess;
-use crate::store::{StoreAccess, StoreConnection};
-use crate::{keyring, log, rest, settings, store};
 
 /// How long a running primary may continue while the store does not answer.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -121,7 +127,7 @@ async fn run_daemon(loaded: LoadedConfig, source: ConfigSource) -> anyhow::Resul
     }
 
     let (cached, _) = ClusterConfig::from_document(&source::cached_document(&paths).unwrap_or_default());
-    let is_new = crate::node::takeover::is_new(&paths, &node.scope);
+    let is_new = matriarch_node::node::takeover::is_new(&paths, &node.scope);
     if is_new {
         tracing::info!(
             "Postgres is already running here: it is left as it is until this node can lead with it"
@@ -210,7 +216,7 @@ async fn with_store(mut checks: StartupChecks, problems: Problems) -> anyhow::Re
         Ok(None) => return Ok(0),
         Err(error) => {
             tracing::warn!("{}", error.downcast::<wait_for_store::MemberRemoved>()?);
-            return Ok(crate::node::membership::REMOVED);
+            return Ok(matriarch_node::node::membership::REMOVED);
         }
     };
     let StartupChecks {
@@ -230,79 +236,122 @@ async fn with_store(mut checks: StartupChecks, problems: Problems) -> anyhow::Re
     if rest_port.is_none() {
         refuse_duplicate(&node, &view, &client).await?;
     }
-    crate::kubernetes::rejoin(&node, &dcs, &view).await?;
-    if patroni::uses_another_store(&paths, &view) {
-        // What an earlier move has left there would make the new store look like one that has lost its records.
-        SavedMemory::remove(&paths)?;
-    }
-    // A node with data may be the primary, so it starts. The main loop then reports the problem.
-    if let Some(shared) = matriarch_core::slots::shared_slot(&view, &node.name)
-        && matches!(paths.data_dir.join("PG_VERSION").try_exists(), Ok(false))
-    {
-        bail!("Can't start; {}: {}", shared.cause, shared.way_out);
-    }
+    prepare_to_join(&node, &paths, &dcs, &view).await?;
 
     let (cluster, warnings) = cluster_settings(&node, &view, source::cached_document(&paths).as_ref());
     let settings = Arc::new(Settings::new(node.clone(), Arc::new(cluster), version));
     log_warnings(&settings);
     dcs.set_timeout(settings.cluster.retry_timeout);
-    let (mut background, (follow, seen)) = (JoinSet::new(), dcs.follow());
-    background.spawn(follow);
-    background.spawn(malloc::trim_regularly());
-    background.spawn(store::record(connection.clone(), node.name.clone(), settings.paths.clone()));
+    let (mut guards, (follow, seen)) = (JoinSet::new(), dcs.follow());
+    guards.spawn(follow);
     let lease = start_lease_thread(&node, &settings, &connection, checks.fencer).await?;
     let (recorder, recent_decisions) = recorder(&node, &problems)?;
-    let (saved_memory, promises) =
-        (SavedMemory::load(&settings.paths, &node.scope), promises(&settings, &view));
+    let (saved_memory, promises) = (SavedMemory::load(&paths, &node.scope), promises(&settings, &view));
+    // Other members may ask before the first cycle.
+    let mut unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
+    unknown.replication.has_copied = Some(false);
+    (unknown.store.known_timeline, unknown.failover.fencer) =
+        (saved_memory.memory().store.known.timeline, lease.flags.fencer.status());
+    let shared = Shared::new(
+        settings.clone(),
+        unknown,
+        seen.clone(),
+        lease.state.clone(),
+        client.clone(),
+        problems.clone(),
+    );
     let rest_parts = RestParts {
-        node: &node,
+        shared: &shared,
         dcs: &dcs,
-        seen: &seen,
-        client: &client,
         recent_decisions,
         promises: &promises,
         lease: &lease,
         rest_port,
-        paths: &settings.paths,
-        known_timeline: saved_memory.memory().store.known.timeline,
     };
-    let RestHandle { status, inbox, quarantine_worker, refresh, end, serving } =
-        rest_parts.start(&mut source, &mut background, &problems)?;
+    let RestHandle { inbox, quarantine, trial, end, serving } = rest_parts.start(&mut source, &mut guards)?;
     drop(checks.health_checks);
-    let secret_task = member_secret::SecretTask {
-        dcs: dcs.clone(),
-        seen: seen.clone(),
-        client: client.clone(),
-        file: settings.paths.beside(matriarch_config::SECRET_FILE),
-        problems: problems.clone(),
-    };
-    background.spawn(secret_task.run());
-    let (flags, last_status) = (Arc::clone(&lease.flags), status.subscribe());
-    let config_path = source.path().map(Path::to_owned);
+    let file = paths.beside(matriarch_config::SECRET_FILE);
+    guards.spawn(
+        member_secret::SecretTask { dcs: dcs.clone(), seen: seen.clone(), client, file, problems }.run(),
+    );
+    let services = start_services(&shared, &connection).await?;
+    let side_work = services.run(trial, quarantine, connect(&connection, &settings));
+    let (flags, config_path) = (Arc::clone(&lease.flags), source.path().map(Path::to_owned));
     let parts = NodeParts {
         config: Configuration::new(settings, source, catalog, warnings),
         store: StoreAccess::new(dcs, seen, connection),
         lease,
         decisions: Decisions::new(saved_memory, recorder),
         requests: Requests::new(inbox, signals),
-        quarantine_worker,
-        client,
+        shared: shared.clone(),
+        check_repository: |settings| Box::pin(matriarch_services::backup::ownership::check_unused(settings)),
         promises,
-        status,
-        refresh,
-        background,
-        problems,
+        guards,
         is_new,
     };
-    let code = run_node(Node::new(parts), &flags, paths).await;
+    let code = tokio::select! {
+        biased;
+        // It must see the first cycle.
+        never = side_work.then(|()| std::future::pending()) => never,
+        code = run_node(Node::new(parts), &shared, &flags, paths) => code,
+    };
     if let Some(port) = flags.fencer.kept_rest_port().filter(|_| code == 0) {
-        let last_status = last_status.borrow().clone();
+        let last_status = shared.status.borrow().clone();
         health_checks::leave_health_checks(port, &last_status, config_path.as_deref()).await;
     }
     end.send_replace(true);
     // Wait for open answers, at most [`EXIT_TIMEOUT`].
     let _ = tokio::time::timeout(EXIT_TIMEOUT, tokio::task::spawn_blocking(move || serving.join())).await;
+    services.stop().await;
+    if code == matriarch_node::node::membership::REMOVED {
+        // No leader would give the pool its address any more.
+        let settings = shared.snapshot.borrow().settings.clone();
+        matriarch_services::pgbouncer::stop_pool(&settings).await;
+    }
     Ok(code)
+}
+
+async fn prepare_to_join(
+    node: &NodeConfig,
+    paths: &Paths,
+    dcs: &Dcs,
+    view: &ClusterView,
+) -> anyhow::Result<()> {
+    matriarch_services::kubernetes::rejoin(node, dcs, view).await?;
+    if patroni::uses_another_store(paths, view) {
+        // What an earlier move has left there would make the new store look like one that has lost its records.
+        SavedMemory::remove(paths)?;
+    }
+    // A node with data may be the primary, so it starts. The main loop then reports the problem.
+    if let Some(shared) = matriarch_core::slots::shared_slot(view, &node.name)
+        && matches!(paths.data_dir.join("PG_VERSION").try_exists(), Ok(false))
+    {
+        bail!("Can't start; {}: {}", shared.cause, shared.way_out);
+    }
+    Ok(())
+}
+
+/// Opens other connections to the store, on the thread that awaits this.
+fn connect(
+    connection: &StoreConnection,
+    settings: &Settings,
+) -> impl Future<Output = anyhow::Result<Dcs>> + use<> {
+    let (connection, time_limit) = (connection.clone(), settings.cluster.retry_timeout);
+    let keys = ClusterKeys::new(&settings.node.namespace, &settings.node.scope);
+    async move { Ok(connection.connect(keys, time_limit).await?) }
+}
+
+async fn start_services(shared: &Shared, connection: &StoreConnection) -> anyhow::Result<Services> {
+    let settings = shared.snapshot.borrow().settings.clone();
+    matriarch_services::backup::archive_gate::close_before_start(&settings.paths);
+    let services = Services::new(shared.clone(), connect(connection, &settings)).await?;
+    let (connection, paths) = (connection.clone(), settings.paths.clone());
+    services.add_chore(malloc::trim_regularly);
+    services.add_chore(move || matriarch_postgres::tablespaces::keep_marking(paths.clone()));
+    services.add_chore(move || {
+        store::record(connection.clone(), settings.node.name.clone(), settings.paths.clone())
+    });
+    Ok(services)
 }
 
 /// Logs warnings about the settings.
@@ -360,103 +409,76 @@ async fn start_lease_thread(
 
 /// The parts that the REST server needs.
 struct RestParts<'a> {
-    node: &'a NodeConfig,
+    shared: &'a Shared,
     dcs: &'a Dcs,
-    seen: &'a watch::Receiver<WatchedView>,
-    client: &'a RestClient,
     recent_decisions: RecentDecisions,
     promises: &'a Arc<Promises>,
     lease: &'a LeaseHandle,
     /// The open port of the daemon before.
     rest_port: Option<TcpListener>,
-    paths: &'a Paths,
-    /// The timeline saved by an earlier run. Other members may ask for it before the first cycle.
-    known_timeline: Timeline,
 }
 
-/// The node's side of the REST server: status, commands, and the signal to stop.
+/// The other side of the REST server: its commands, and the signal to stop.
 struct RestHandle {
-    status: watch::Sender<Arc<NodeStatus>>,
     inbox: mpsc::Receiver<PendingCommand>,
-    quarantine_worker: QuarantineWorker,
-    refresh: Arc<Notify>,
+    quarantine: Mailbox<QuarantineTask>,
+    trial: ConfigTrial,
     end: watch::Sender<bool>,
     serving: std::thread::JoinHandle<()>,
 }
 
 impl RestParts<'_> {
-    fn start(
-        self,
-        source: &mut ConfigSource,
-        background: &mut JoinSet<()>,
-        problems: &Problems,
-    ) -> anyhow::Result<RestHandle> {
-        let Self {
-            node,
-            dcs,
-            seen,
-            client,
-            recent_decisions,
-            promises,
-            lease,
-            rest_port,
-            paths,
-            known_timeline,
-        } = self;
-        let mut unknown = NodeStatus::unknown(node.scope.clone(), node.name.clone());
-        unknown.replication.has_copied = Some(false);
-        (unknown.store.known_timeline, unknown.failover.fencer) =
-            (known_timeline, lease.flags.fencer.status());
-        let (status, status_seen) = watch::channel(Arc::new(unknown));
+    fn start(self, source: &mut ConfigSource, guards: &mut JoinSet<()>) -> anyhow::Result<RestHandle> {
+        let Self { shared, dcs, recent_decisions, promises, lease, rest_port } = self;
+        let (settings, client) = (shared.snapshot.borrow().settings.clone(), &shared.client);
         let (to_commands, commands_inbox) = mpsc::channel(64);
         let (to_node, inbox) = mpsc::channel(64);
-        let (to_quarantine_worker, quarantine_tasks) = mpsc::channel(8);
-        let refresh = Arc::new(Notify::new());
         let inputs = ServerInputs {
-            status: status_seen.clone(),
-            seen: seen.clone(),
+            status: shared.status.subscribe(),
+            seen: shared.watched.clone(),
             node: to_commands,
-            refresh: Some(Arc::clone(&refresh)),
+            refresh: Some(Arc::clone(&shared.refresh)),
             recent_decisions,
         };
-        let settings = matriarch_api::server::ServerSettings::from(&node.restapi);
+        let server_settings = matriarch_api::server::ServerSettings::from(&settings.node.restapi);
         let server = match rest_port {
-            Some(former) => RestServer::resume(&settings, inputs, former)?,
-            None => RestServer::bind(&settings, inputs)?,
+            Some(former) => RestServer::resume(&server_settings, inputs, former)?,
+            None => RestServer::bind(&server_settings, inputs)?,
         };
         lease.flags.fencer.keep_rest_port(server.socket().ok());
         server.ask_members_with(client.clone());
         source.serve_with(server.reloader(), client.clone());
         let (end, ended) = watch::channel(false);
         let serving = server.start(ended)?;
+        let (quarantine, trial) =
+            (Mailbox::default(), ConfigTrial { source: Arc::new(source.without_server()) });
         let commands = rest::CommandQueue {
             dcs: dcs.clone(),
-            seen: seen.clone(),
-            status: status_seen,
+            seen: shared.watched.clone(),
+            status: shared.status.subscribe(),
             client: client.clone(),
             inbox: commands_inbox,
             to_node,
-            quarantine_tasks: to_quarantine_worker,
+            quarantine_tasks: quarantine.clone(),
             promises: Arc::clone(promises),
             lease: lease.state.clone(),
             records: rest::RecordLocations {
-                paths: paths.clone(),
-                quarantine: node.matriarch.quarantine_dir.clone(),
+                paths: settings.paths.clone(),
+                quarantine: settings.node.matriarch.quarantine_dir.clone(),
             },
-            trial: Some(settings::trial::ConfigTrial { source: Arc::new(source.without_server()) }),
-            problems: problems.clone(),
+            trial: Some(trial.clone()),
+            problems: shared.problems.clone(),
         };
-        background.spawn(commands.run());
-        let quarantine_worker = QuarantineWorker::new(quarantine_tasks);
-        Ok(RestHandle { status, inbox, quarantine_worker, refresh, end, serving })
+        guards.spawn(commands.run());
+        Ok(RestHandle { inbox, quarantine, trial, end, serving })
     }
 }
 
 /// Runs the node. If it panics, stops a writable Postgres, because the node cannot step down in
 /// time (F28).
-async fn run_node(node: Node, flags: &LeaseFlags, paths: Paths) -> i32 {
+async fn run_node(node: Node, shared: &Shared, flags: &LeaseFlags, paths: Paths) -> i32 {
     let was_marked = foreign_start::is_marked(&paths);
-    let (mut running, status) = (JoinSet::new(), node.publisher.status.subscribe());
+    let (mut running, status) = (JoinSet::new(), &shared.status);
     running.spawn(node.run());
     let code = match running.join_next().await {
         Some(Ok(code)) => code,

@@ -8,9 +8,10 @@ use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_api::tls::{ClientFiles, VerifyServer};
 use matriarch_config::{ClusterModes, Endpoints, NodeConfig, RaftConfig, StoreConfig};
 use matriarch_dcs::{ClusterKeys, ClusterView};
+use matriarch_member::settings::{
+    source, {self},
+};
 use matriarch_postgres::Paths;
-
-use crate::settings::{self, source};
 
 /// The second line of a `postgresql.conf` that Patroni has written.
 const HEADER: &str = "# It will be overwritten by Patroni!";

@@ -21,22 +21,30 @@ use matriarch_core::Reason;
 use matriarch_dcs::{
     ClusterKeys, ClusterView, Dcs, Moment, PostgresRole, PostgresState, StoreError, WatchedView,
 };
-use matriarch_os::systemd::{self, Signal, SystemdState};
-use matriarch_postgres::controldata::{self, DbState};
-use matriarch_postgres::process::{self, FoundProcesses};
-use matriarch_postgres::start_stop::{self, ShutdownMode};
+use matriarch_member::log::RateLimit;
+use matriarch_member::problems::Problems;
+use matriarch_member::settings::{Settings, source};
+use matriarch_node::keyring::exchange;
+use matriarch_node::lease::error_chain;
+use matriarch_node::store::StoreConnection;
+use matriarch_os::systemd::{
+    Signal, SystemdState, {self},
+};
+use matriarch_postgres::controldata::{
+    DbState, {self},
+};
+use matriarch_postgres::process::{
+    FoundProcesses, {self},
+};
+use matriarch_postgres::start_stop::{
+    ShutdownMode, {self},
+};
 use matriarch_postgres::{Paths, run_blocking};
+use matriarch_services::events::{Events, WriteState};
 use tokio::sync::{mpsc, watch};
 
 use super::StartupChecks;
 use super::health_checks::HealthCheckProcess;
-use crate::events::{Events, WriteState};
-use crate::keyring::exchange;
-use crate::lease::error_chain;
-use crate::log::RateLimit;
-use crate::problems::Problems;
-use crate::settings::{Settings, source};
-use crate::store::StoreConnection;
 
 /// Pause between two tries.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -67,7 +75,7 @@ pub(super) async fn wait(
     let mut demoting = std::pin::pin!(stop_primaries(&paths, &scope, grace_end, problems));
     let mut reporting = std::pin::pin!(report_outage(checks.node.clone(), checks.version, &paths, problems));
     let node = checks.node.clone();
-    let mut scaling = std::pin::pin!(crate::kubernetes::watch_replicas(&node, problems));
+    let mut scaling = std::pin::pin!(matriarch_services::kubernetes::watch_replicas(&node, problems));
     let mut announcing = std::pin::pin!(async {
         tokio::time::sleep(READY_TIMEOUT).await;
         systemd::notify(SystemdState::Ready);
@@ -309,7 +317,7 @@ pub async fn stop_primary(paths: &Paths, scope: &str, why: &str, problems: &Prob
             let found = process::find(&owned).map_err(std::io::Error::other)?;
             Ok(match found {
                 FoundProcesses::Running(postmaster) if primary && !owned.standby_signal().exists() => {
-                    (!crate::node::takeover::is_new(&owned, &scope)).then_some(postmaster)
+                    (!matriarch_node::node::takeover::is_new(&owned, &scope)).then_some(postmaster)
                 }
                 _ => None,
             })

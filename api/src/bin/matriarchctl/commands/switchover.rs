@@ -11,7 +11,7 @@ use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, Switchover
 use matriarch_api::command::warm::{WARM_UP, WarmUp};
 use matriarch_api::problem::Finding;
 use matriarch_dcs::Moment;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::{ForceArg, SwitchoverArgs};
 use crate::cluster::members::ListedMember;

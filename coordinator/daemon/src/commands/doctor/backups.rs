@@ -7,10 +7,10 @@ use std::time::Duration;
 use matriarch_api::backups::{AFTER_DAMAGE, AFTER_DAMAGED_PAGES, BackupCatalog};
 use matriarch_api::client::{ClientSettings, RestClient};
 use matriarch_dcs::ClusterView;
+use matriarch_member::settings::Settings;
 use matriarch_os::program::Program;
 
 use super::{DoctorFinding, fine, problem, warning};
-use crate::settings::Settings;
 
 /// Time limit for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,18 +9,20 @@ use matriarch_api::verdict::{Health, Verdict};
 use matriarch_config::{Address, NodeConfig, StoreConfig};
 use matriarch_dcs::url::{call_url, rest_address};
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, PeerAnswer, StoreError, StoreMember};
-use matriarch_postgres::process::{self, FoundProcesses};
+use matriarch_member::settings::Settings;
+use matriarch_node::lease::error_chain;
+use matriarch_node::node::decisions::SavedMemory;
+use matriarch_node::node::takeover;
+use matriarch_node::store::StoreConnection;
+use matriarch_postgres::process::{
+    FoundProcesses, {self},
+};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::{DoctorFinding, fine, problem, warning};
-use crate::lease::error_chain;
-use crate::node::decisions::SavedMemory;
-use crate::node::takeover;
-use crate::settings::Settings;
-use crate::store::StoreConnection;
 
 /// Timeout for the store.
 const TIMEOUT: Duration = Duration::from_secs(5);

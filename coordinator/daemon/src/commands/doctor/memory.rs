@@ -2,9 +2,9 @@
 
 use matriarch_config::{MemoryNeed, quantity};
 use matriarch_dcs::ClusterView;
+use matriarch_member::settings::Settings;
 
 use super::{DoctorFinding, fine, problem, warning};
-use crate::settings::Settings;
 
 /// From this size of `shared_buffers`, missing huge pages are a warning, in bytes. Each busy session then has megabytes
 /// of page tables, and a stop of the server takes seconds longer.

@@ -5,18 +5,25 @@ mod backups;
 mod cluster;
 mod memory;
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use matriarch_config::{
     ClusterConfig, LeaseFirewall, LoadedConfig, NodeConfig, Problem, RewindPolicy, Severity, StoreConfig,
     WatchdogMode,
 };
 use matriarch_core::data_dir::RemovalRefusal;
+use matriarch_data_dir as data_dir;
+use matriarch_data_dir::snapshot::SnapshotSource;
+use matriarch_data_dir::{list, snapshot};
 use matriarch_dcs::ClusterView;
+use matriarch_member::settings;
+use matriarch_member::settings::source::ConfigSource;
+use matriarch_member::settings::{Settings, source};
+use matriarch_node::lease::fencer::{FencerLaunch, firewall, watchdog};
+use matriarch_node::node::takeover;
 use matriarch_os::program::Program;
 use matriarch_postgres::parameters::version_mismatch;
 use matriarch_postgres::process::FoundProcesses;
@@ -26,14 +33,7 @@ use rustix::fs::{Access, access};
 use rustix::process::{Pid, Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::data_dir::snapshot::SnapshotSource;
-use crate::data_dir::{list, snapshot};
-use crate::lease::fencer::{FencerLaunch, firewall, watchdog};
-use crate::node::takeover;
-use crate::settings::source::ConfigSource;
-use crate::settings::{Settings, source};
 use crate::startup::{data_dir_lock, patroni};
-use crate::{data_dir, settings};
 
 const RESTRICTED_POD: &str = "a pod without capabilities (Pod Security level \"restricted\") has no lease firewall, and \
     its fencer has no real-time priority. So a frozen or throttled leader can be stopped late, and clients of a leader \
@@ -227,7 +227,7 @@ fn check_configuration(path: Option<&Path>) -> Vec<DoctorFinding> {
 
 /// Checks that each address is one of this host, and that its port is free or used by this node.
 fn check_ports(settings: &Settings, daemon: Option<u32>) -> Vec<DoctorFinding> {
-    let taken = crate::settings::ports_in_use(&settings.node);
+    let taken = matriarch_member::settings::ports_in_use(&settings.node);
     let server_runs = matches!(process::find(&settings.paths), Ok(FoundProcesses::Running(_)));
     let is_ours = |key: &str| if key == "postgresql.listen" { server_runs } else { daemon.is_some() };
     let foreign = taken.iter().filter(|(key, _)| !is_ours(key));
@@ -262,7 +262,7 @@ fn check_addresses(settings: &Settings) -> Vec<DoctorFinding> {
 /// Checks that the pool can run. Postgres does not need it.
 fn check_pool(settings: &Settings) -> Option<DoctorFinding> {
     let port = settings.postgres.pool.as_ref()?.port;
-    Some(match crate::pgbouncer::pool_obstacle(settings, port) {
+    Some(match matriarch_services::pgbouncer::pool_obstacle(settings, port) {
         Some(obstacle) => warning(format!("the pool cannot run: {}: {}", obstacle.cause, obstacle.way_out)),
         None => fine(format!("PgBouncer is installed, and can use port {port}")),
     })
@@ -276,7 +276,7 @@ async fn check_logins(settings: &Settings) -> Vec<DoctorFinding> {
     let found = takeover::check_logins(settings).await;
     let mut findings: Vec<DoctorFinding> = found.obstacles.into_iter().map(problem).collect();
     findings.extend(found.advice.into_iter().map(warning));
-    let is_managed = crate::settings::source::is_managed(&settings.paths);
+    let is_managed = matriarch_member::settings::source::is_managed(&settings.paths);
     findings.extend(found.missing_roles.into_iter().map(if is_managed { warning } else { fine }));
     if findings.is_empty() {
         findings.push(fine("the server that runs here accepts the logins of the configuration"));

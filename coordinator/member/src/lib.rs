@@ -1,0 +1,18 @@
+//! What both the node and the services need. Neither of those two can use the other.
+
+pub mod archive_commands;
+pub mod context;
+pub mod dropped_wal;
+pub mod evidence;
+pub mod last_leader;
+pub mod lease_state;
+pub mod log;
+pub mod password_dir;
+pub mod pgbouncer;
+pub mod problems;
+pub mod relation;
+pub mod removal;
+pub mod restores;
+pub mod service;
+pub mod settings;
+pub mod shared;

@@ -1,0 +1,147 @@
+//! The members with which this one can compare its files, and the state of its own.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use matriarch_config::NodeName;
+use matriarch_dcs::{ClusterView, Lsn, Member, Moment, Timeline};
+use matriarch_postgres::base_backup::applied_position;
+use matriarch_postgres::controldata::{
+    ControlFile, {self},
+};
+use matriarch_postgres::data_files::FileFormat;
+use matriarch_postgres::query::QueryError;
+use matriarch_postgres::{ConnectTarget, PostgresSession};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::copies;
+use crate::jobs::JobContext;
+
+/// Time limit for a login. A member that has just started waits for it.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a standby gets to replay the WAL that this member has.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
+const REPLAY_POLL: Duration = Duration::from_millis(20);
+
+/// The local server.
+#[derive(Debug)]
+pub(super) struct OwnServer {
+    /// `None` if it refuses logins or queries, which damage can cause.
+    pub session: Option<PostgresSession>,
+    /// The files have each change before its REDO location.
+    pub control: ControlFile,
+    /// The server had reached this position when the control file was read.
+    pub position: Lsn,
+}
+
+impl OwnServer {
+    pub(super) async fn open(context: &JobContext) -> anyhow::Result<Self> {
+        let session = copies::open(context.settings.local()).await.ok();
+        let control = controldata::read_for_comparison(&context.settings.paths).await?;
+        match position(session.as_ref(), &control).await {
+            Err(error) if error.downcast_ref().and_then(QueryError::server_error).is_some() => {
+                Ok(Self { session: None, position: control.redo, control })
+            }
+            position => Ok(Self { session, control, position: position? }),
+        }
+    }
+
+    /// Reads the state again. A standby raises its minimum recovery point before it shortens or removes a file.
+    pub(super) async fn refresh(&mut self, context: &JobContext) -> anyhow::Result<()> {
+        self.control = controldata::read_for_comparison(&context.settings.paths).await?;
+        self.position = position(self.session.as_ref(), &self.control).await?;
+        Ok(())
+    }
+}
+
+async fn position(session: Option<&PostgresSession>, control: &ControlFile) -> anyhow::Result<Lsn> {
+    match session {
+        Some(session) => applied_position(session).await,
+        None => Ok(control.redo),
+    }
+}
+
+/// Another member, whose history contains that of this one.
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub name: NodeName,
+    pub session: PostgresSession,
+    pub format: FileFormat,
+    server: ConnectTarget,
+    /// How far it had replayed at the login.
+    position: Lsn,
+    /// True if it gets more WAL, so that a wait can help.
+    follows: bool,
+}
+
+/// Returns the other members whose servers run.
+pub fn running<'a>(
+    view: &'a ClusterView,
+    me: &'a NodeName,
+) -> impl Iterator<Item = (&'a NodeName, &'a Member)> {
+    view.members.iter().filter(move |(name, member)| *name != me && member.is_running())
+}
+
+/// Opens a session on each of them. The one that has come furthest is the first.
+pub(super) async fn open(context: &JobContext, own: &OwnServer) -> Vec<Peer> {
+    let (view, mut logins) = (&context.view, JoinSet::new());
+    let timeline = context.unchecked_timeline.unwrap_or_default().max(own.control.minimum_replay_end().0);
+    let position = own.position.max(own.control.min_recovery);
+    let is_past = view.history.iter().flatten().any(|row| row.timeline == timeline && position <= row.lsn);
+    let shares_history = |theirs: Timeline| theirs == timeline || (theirs > timeline && is_past);
+    for (name, member) in running(view, &context.settings.node.name) {
+        let Some((host, port)) = member.postgres_address() else { continue };
+        if !member.wal.timeline.is_some_and(shares_history) {
+            continue;
+        }
+        let (name, server) = (name.clone(), context.settings.remote_superuser(&host, port));
+        let (follows, system_id) = (view.leader.is_some(), own.control.system_id);
+        logins.spawn(async move {
+            let peer = async {
+                let session = copies::open(server.clone()).await?;
+                ensure!(session.system_id() == system_id, "it belongs to another cluster");
+                let (format, position) =
+                    (FileFormat::read(&session).await?, applied_position(&session).await?);
+                Ok(Peer { name: name.clone(), session, format, server, position, follows })
+            };
+            let peer = timeout(LOGIN_TIMEOUT, peer).await.map_err(anyhow::Error::from).flatten();
+            peer.inspect_err(|error| tracing::debug!("the files of {name} cannot be read: {error:#}")).ok()
+        });
+    }
+    let mut peers: Vec<Peer> = logins.join_all().await.into_iter().flatten().collect();
+    peers.retain(|peer| peer.session.version() / 10_000 == context.settings.version / 10_000);
+    let leader = view.leader.as_ref().map(|key| &key.name);
+    peers.sort_by_key(|peer| std::cmp::Reverse((Some(&peer.name) == leader, peer.position)));
+    peers
+}
+
+impl Peer {
+    /// Waits until it has replayed this position.
+    ///
+    /// # Errors
+    /// If it lags or does not answer.
+    pub(super) async fn reach(&self, position: Lsn) -> anyhow::Result<()> {
+        let end = Moment::now() + REPLAY_TIMEOUT;
+        while applied_position(&self.session).await? < position {
+            ensure!(self.follows && Moment::now() < end, "{} has not replayed {position}", self.name);
+            tokio::time::sleep(REPLAY_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Asks a standby whose files are older than the local ones for a restart point, and waits at most `patience` for
+    /// its end. Older files only hide damage, so a failure is no error.
+    pub(super) async fn settle(&mut self, own: &OwnServer, patience: Duration) {
+        let flush = async |peer: &Self| {
+            peer.reach(Lsn(own.control.checkpoint.0 + 1)).await?;
+            anyhow::Ok(copies::open(peer.server.clone()).await?.checkpoint(patience).await?)
+        };
+        self.format = FileFormat::read(&self.session).await.unwrap_or(self.format);
+        if self.format.redo < own.control.redo
+            && let Err(error) = flush(self).await
+        {
+            tracing::debug!("{} has made no restart point: {error:#}", self.name);
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The certificate authority and the shared passwords of a cluster (docs/src/decisions/0155-keyring.md). The main loop
+//! uses these parts in `node/keyring.rs`.
+
+pub mod authority;
+pub mod exchange;
+pub mod files;
+pub mod member_keys;
+pub mod old_sessions;
+pub mod partner;
+pub mod steps;

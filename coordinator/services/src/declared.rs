@@ -1,0 +1,264 @@
+//! Keeps the declared roles, databases and extensions in existence, and executes `POST /databases`
+//! (docs/src/operate/databases.md).
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use matriarch_api::command::CommandReply;
+use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
+use matriarch_api::problem::Kind;
+use matriarch_config::{
+    ClusterConfig, Declarations, DeclaredDatabase, PgBouncerVersion, PoolMode, Secret, patch,
+};
+use matriarch_dcs::Moment;
+use matriarch_member::service::ServiceName;
+use matriarch_member::settings::Settings;
+use matriarch_postgres::roles::{CHECK_ROLE, StoredPassword};
+use matriarch_postgres::{PostgresSession, declared, run_blocking};
+use serde_json::json;
+
+use crate::background::Background;
+use crate::runner::{Outcome, Service};
+
+/// How often the settings and the password files are compared with those that were applied.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often Postgres is compared with them.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The same after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The declarations, with the content of their password files or why that cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Wanted {
+    declared: Declarations,
+    passwords: BTreeMap<String, Result<Secret, String>>,
+}
+
+impl Wanted {
+    async fn read(declared: Declarations) -> Self {
+        let files = declared.roles.clone().into_iter().filter_map(|(role, file)| Some((role, file?)));
+        let mut passwords = BTreeMap::new();
+        for (role, file) in files {
+            let read = run_blocking(move || Ok(read_password(&file))).await;
+            passwords.insert(role, read.unwrap_or_else(|error| Err(error.to_string())));
+        }
+        Self { declared, passwords }
+    }
+}
+
+pub(crate) fn read_password(file: &Path) -> Result<Secret, String> {
+    let place = file.display();
+    if file.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(format!("{place} is not a file"));
+    }
+    matriarch_config::read_password(file).map_err(|error| format!("{place} {error}"))
+}
+
+/// The leader applies the declarations. A standby checks its password files, because they count as soon as it leads.
+#[derive(Default)]
+pub struct DeclaredObjects {
+    /// Whether it led at the last comparison with Postgres, and what it compared.
+    applied: (bool, Wanted),
+    due: Moment,
+}
+
+impl Service for DeclaredObjects {
+    const NAME: ServiceName = ServiceName::Declarations;
+    /// A new database is a copy of its template.
+    const TIME_LIMIT: Duration = Duration::MAX;
+
+    async fn pass(&mut self, background: &Background) -> Outcome {
+        let (settings, leads) = (background.settings(), background.may_write());
+        let now = (leads, Wanted::read(settings.postgres.declared.clone()).await);
+        if now == self.applied && Moment::now() < self.due {
+            return Ok(POLL_INTERVAL);
+        }
+        let problems = if leads { apply(&settings, &now.1).await } else { Vec::new() };
+        let remedy = matriarch_config::advice(
+            "correct that, or change the declaration with matriarchctl edit-config",
+            "correct that, or change the values of the chart",
+        );
+        background.problems.note(
+            Kind::CreateDeclared,
+            (!problems.is_empty()).then(|| problems.join("; ")),
+            remedy,
+        );
+        let differing = if leads { None } else { differing_password(background, &now.1).await };
+        let pause = if problems.is_empty() && differing.is_none() { CHECK_INTERVAL } else { RETRY_DELAY };
+        let remedy = matriarch_config::advice(
+            "copy the leader's file to this host",
+            "check that this pod has mounted the Secret",
+        );
+        background.problems.note(Kind::ReadDeclaredPasswords, differing, remedy);
+        (self.applied, self.due) = (now, Moment::now() + pause);
+        Ok(POLL_INTERVAL)
+    }
+}
+
+/// Creates what is missing. Returns one sentence for each object that has failed.
+async fn apply(settings: &Settings, wanted: &Wanted) -> Vec<String> {
+    if wanted.declared == Declarations::default() {
+        return Vec::new();
+    }
+    let server = settings.local();
+    // The main loop reports a server that does not answer.
+    let Ok(session) = declared::connect(&server).await else { return Vec::new() };
+    let mut problems = Vec::new();
+    for role in wanted.declared.roles.keys() {
+        if let Err(error) = apply_role(settings, &session, role, wanted.passwords.get(role)).await {
+            problems.push(format!("role {role}: {error:#}"));
+        }
+    }
+    for (name, database) in &wanted.declared.databases {
+        let created = declared::create_database(&session, &server, name, database).await;
+        let own = own_roles_in(settings, name);
+        if let Err(error) = created.and(declared::admit_roles(&session, name, database, &own).await) {
+            problems.push(format!("database {name}: {error:#}"));
+        }
+    }
+    // What a stop of the server has interrupted is not a problem of the declarations.
+    if session.is_usable() { problems } else { Vec::new() }
+}
+
+/// Returns the roles with which the members log in to a database. Only the superuser enters any other than
+/// `postgresql.database`.
+fn own_roles_in<'a>(settings: &'a Settings, database: &str) -> Vec<&'a str> {
+    let roles = settings.node.postgresql.roles.by_section().map(|(_, role)| role.username.as_str());
+    if settings.local().database == database { roles.collect() } else { Vec::new() }
+}
+
+async fn apply_role(
+    settings: &Settings,
+    session: &PostgresSession,
+    role: &str,
+    password: Option<&Result<Secret, String>>,
+) -> anyhow::Result<()> {
+    refuse_own_role(settings, role)?;
+    declared::create_role(session, role).await?;
+    match password {
+        Some(Ok(password)) => Ok(declared::set_password(session, role, password).await?),
+        Some(Err(why)) => Err(anyhow!("{why}")),
+        None => Ok(()),
+    }
+}
+
+/// Fails for a role with which the members log in. Another password would lock them out.
+pub(crate) fn refuse_own_role(settings: &Settings, role: &str) -> anyhow::Result<()> {
+    let is_own = settings.node.postgresql.roles.by_section().any(|(_, own)| own.username == role);
+    ensure!(
+        !is_own
+            && ![CHECK_ROLE, declared::GRANTOR_ROLE, matriarch_member::pgbouncer::pools::CONSOLE_USER]
+                .contains(&role),
+        "matriarch itself uses the role {role}, so an application needs another one"
+    );
+    Ok(())
+}
+
+/// Returns the first password file of this host that is missing, or would change a password after a failover.
+async fn differing_password(background: &Background, wanted: &Wanted) -> Option<String> {
+    for (role, password) in &wanted.passwords {
+        let password = match password {
+            Ok(password) => password,
+            Err(why) => return Some(why.clone()),
+        };
+        let stored = StoredPassword::read(&*background.session().await?, role).await.ok()?;
+        if stored.is_some_and(|stored| !stored.is(password.reveal())) {
+            return Some(format!(
+                "its file for {role} has a different password, which would be set if this member led"
+            ));
+        }
+    }
+    None
+}
+
+/// Answers `POST /databases`.
+pub async fn add(background: Background, request: NewDatabase) -> CommandReply {
+    match try_to_add(&background, &request).await {
+        Ok(added) => ADD_DATABASE.reply(200, &added),
+        Err(error) => CommandReply::text(409, format!("{error:#}")),
+    }
+}
+
+/// Each step can be repeated. The password comes last, so a caller who gets an error has not lost a working one.
+async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::Result<AddedDatabase> {
+    let (settings, status) = (background.settings(), background.status());
+    let NewDatabase { name, owner, .. } = request;
+    ensure!(
+        settings.cluster.standby_cluster.is_none(),
+        "this is a standby cluster: add the database to the cluster that it follows"
+    );
+    ensure!(
+        status.lease.is_some() && status.postgres.writable && !settings.holds_writes,
+        "{} takes no writes now: see matriarchctl why",
+        status.name
+    );
+    refuse_own_role(&settings, owner)?;
+    let config = background.dcs.load().await?.config.context("the cluster has no settings yet: try again")?;
+    let mut extensions =
+        settings.postgres.declared.databases.get(name).cloned().unwrap_or_default().extensions;
+    extensions.extend(
+        request.extensions.iter().filter(|new| !extensions.contains(new)).cloned().collect::<Vec<_>>(),
+    );
+    let mut change = json!({"roles": {owner: {}}, "databases": {name: {"owner": owner}}});
+    if !extensions.is_empty() {
+        patch::merge(&mut change, &json!({"databases": {name: {"extensions": extensions}}}));
+    }
+    if let Some(mode) = request.pool {
+        patch::merge(&mut change, &json!({"databases": {name: {"pool": mode}}}));
+    }
+    let mut document = config.value.clone();
+    let is_new = patch::merge(&mut document, &change);
+    let (view, problem) = (background.view(), ClusterConfig::new_problem(&config.value, &document));
+    if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_pgbouncer(&view, &document)) {
+        bail!(problem);
+    }
+    ensure!(
+        request.pool != Some(PoolMode::Transaction) || view.members.values().any(|it| it.pgbouncer.is_some()),
+        "transaction pooling needs a pool, and no member runs one: install PgBouncer {} or later, and set \
+         pgbouncer.port to 6432; nothing was changed",
+        PgBouncerVersion::FOR_TRANSACTIONS
+    );
+    let file = settings.postgres.declared.roles.get(owner).and_then(Option::as_ref);
+    if let (Some(file), true) = (file, request.replaces_password) {
+        bail!("the password of {owner} is in {}: change it there, on each host", file.display());
+    }
+    let server = settings.local();
+    let session = declared::connect(&server).await?;
+    // The caller must not get a password that a failover can lose.
+    session.simple("SET synchronous_commit = on").await?;
+    if let Some(other) = declared::owner(&session, name).await?.filter(|other| other != owner) {
+        bail!(
+            "the database {name} exists, and belongs to {other}: choose another name, or add --owner {other}"
+        );
+    }
+    for extension in &request.extensions {
+        let found = declared::require_extension(&session, extension).await;
+        found.map_err(|error| {
+            anyhow!(
+                "{error:#}: {}; nothing was changed",
+                matriarch_config::advice("install it on all members", "use an image that has it")
+            )
+        })?;
+    }
+    declared::create_role(&session, owner).await?;
+    let database = DeclaredDatabase {
+        owner: Some(owner.clone()),
+        extensions: request.extensions.clone(),
+        ..Default::default()
+    };
+    declared::create_database(&session, &server, name, &database).await?;
+    ensure!(
+        !is_new || background.dcs.write_config(&document, Some(config.revision)).await?,
+        "the settings were changed at the same time: run this again"
+    );
+    let keeps_password = file.is_some()
+        || !request.replaces_password && StoredPassword::read(&session, owner).await?.is_some();
+    let (Some(secret), false) = (&request.secret, keeps_password) else {
+        return Ok(AddedDatabase { has_new_password: false });
+    };
+    let set = declared::set_secret(&session, owner, &Secret::new(secret.clone())).await;
+    set.context("the password may not have been set: run this again with --new-password")?;
+    Ok(AddedDatabase { has_new_password: true })
+}
