@@ -54,6 +54,9 @@ pub struct BackupCatalog {
     pub table_dump: Option<String>,
     /// The last error; empty if the last action succeeded.
     pub error: String,
+    /// What the backup tool has printed about it, if that is more than a line.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub error_output: String,
 }
 
 /// A drill is late this long after its time, in seconds. The alert `DrillLate` uses the same.

@@ -231,7 +231,14 @@ impl MemberList {
         let leader = self.leader().and_then(|leader| self.report(&leader.name));
         // A member knows their names, and the store only those of their slots.
         if let Some(report) = leader.or(self.reports.first()) {
-            self.gone = report.gone.clone();
+            let mut gone = report.gone.clone();
+            // That report may be older than the records.
+            for slot in &self.gone {
+                let mut names = self.reports.iter().flat_map(|it| it.gone.iter().chain(it.obstacles.keys()));
+                let name = names.find(|name| slot_of(name) == *slot).filter(|name| !gone.contains(name));
+                gone.extend(name.cloned());
+            }
+            self.gone = gone;
         }
         self.gone.retain(|name| self.members.iter().all(|member| member.name != *name));
         let has_leader = self.leader().is_some_and(|leader| !self.silent.contains(&leader.name));
@@ -314,8 +321,13 @@ fn slots_without_member(view: &ClusterView) -> Vec<String> {
     if !names().all(|name| name.chars().all(is_plain)) {
         return Vec::new();
     }
-    let slots: Vec<String> = names().map(|name| name.to_lowercase().replace(['-', '.'], "_")).collect();
+    let slots: Vec<String> = names().map(slot_of).collect();
     view.status.retain_slots.iter().filter(|slot| !slots.contains(slot)).cloned().collect()
+}
+
+/// Returns the slot of a member with a plain name.
+fn slot_of(name: &str) -> String {
+    name.to_lowercase().replace(['-', '.'], "_")
 }
 
 fn scheduled_restart(value: &Value) -> Option<(String, Option<String>)> {

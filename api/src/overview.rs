@@ -86,6 +86,8 @@ pub struct MemberReport {
     pub name: String,
     /// The reason of its last decision.
     pub because: String,
+    /// The same without the idioms of Patroni; null if it has none.
+    pub plain: Option<String>,
     /// True if it waits for something before it serves as the leader or as a replica.
     pub waits: bool,
     /// What keeps each member from leading; null if there is nothing.
@@ -159,6 +161,7 @@ impl MemberReport {
         Self {
             name: status.name.to_string(),
             because: status.why.because.clone(),
+            plain: status.why.plain.clone(),
             waits: status.why.waits,
             obstacles: obstacles.collect(),
             retrying: status.retrying.clone(),

@@ -468,6 +468,8 @@ pub struct LastDecision {
     pub since: u64,
     /// The reason, as a sentence.
     pub because: String,
+    /// The same without the idioms of Patroni, if it has any.
+    pub plain: Option<String>,
     /// True if the node waits for something before it serves as the leader or as a replica.
     pub waits: bool,
     /// The last actions, one line each.

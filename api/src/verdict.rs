@@ -295,6 +295,15 @@ mod tests {
     }
 
     #[test]
+    fn a_member_is_gone_before_the_report_of_the_leader_says_so() {
+        let mut list = MemberList { gone: vec!["db_3".to_owned()], ..cluster() };
+        let leader = MemberReport { obstacles: [("db-3".to_owned(), None)].into(), ..report("n1") };
+        list.add_answers(vec![leader, report("n2")], Vec::new());
+        let verdict = Verdict::of(&list);
+        assert_eq!((verdict.replicas, verdict.brief()), ((1, 2), vec!["db-3 is gone"]));
+    }
+
+    #[test]
     fn a_cluster_without_backups_is_not_ok() {
         let verdict = judge(MemberReport { lacks_backups: true, ..report("n1") });
         assert_eq!(verdict.health, Health::Warning);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The packages in the order of their dependencies, with the folder of each manifest.
-const PACKAGES: [(&str, &str); 10] = [
+const PACKAGES: [(&str, &str); 14] = [
     ("matriarch-config", "config"),
     ("matriarch-dcs", "dcs"),
     ("matriarch-api", "api"),
@@ -18,11 +18,15 @@ const PACKAGES: [(&str, &str); 10] = [
     ("matriarch-os", "coordinator/os"),
     ("matriarch-page", "coordinator/page"),
     ("matriarch-postgres", "coordinator/postgres"),
+    ("matriarch-data-dir", "coordinator/data-dir"),
+    ("matriarch-member", "coordinator/member"),
+    ("matriarch-node", "coordinator/node"),
+    ("matriarch-services", "coordinator/services"),
     ("matriarch", "coordinator/daemon"),
     ("matriarch-chaos", "chaos"),
 ];
 /// The source folders whose subfolders must not import each other in a circle.
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 11] = [
     "api/src/bin/matriarchctl",
     "api/src",
     "chaos/sim/src",
@@ -30,6 +34,9 @@ const SOURCES: [&str; 8] = [
     "config/src",
     "coordinator/core/src",
     "coordinator/daemon/src",
+    "coordinator/member/src",
+    "coordinator/node/src",
+    "coordinator/services/src",
     "dcs/src",
 ];
 const FOLDERS: [&str; 10] =
@@ -341,6 +348,7 @@ fn folders_and_dependencies_keep_to_the_plan() {
     for (krate, folder) in PACKAGES {
         let manifest = std::fs::read_to_string(workspace().join(folder).join("Cargo.toml")).unwrap();
         assert_eq!(depends_leftwards(krate, &manifest), Vec::<String>::new());
+        assert!(krate != "matriarch-services" || !manifest.contains("matriarch-node"));
     }
     assert_eq!(
         depends_leftwards(

@@ -4,6 +4,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::Generations;
+
 /// The key in the settings of the cluster.
 const KEY: &str = "cluster_switchover";
 
@@ -35,5 +37,22 @@ impl ClusterSwitchover {
             Some(switchover) => document.insert(KEY.to_owned(), serde_json::json!(switchover)),
             None => document.remove(KEY),
         };
+    }
+}
+
+/// What a cluster tells its partner during `switchover --to-cluster`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SwitchoverOffer {
+    /// The generations in which it has led. A later promotion ends the offer.
+    pub generations: Generations,
+    /// The partner may promote itself with the WAL up to here. `None`: not yet.
+    pub wal_end: Option<u64>,
+}
+
+impl SwitchoverOffer {
+    /// True until either cluster is promoted. `own` are the generations of the cluster that gets the offer.
+    #[must_use]
+    pub fn is_current(&self, own: &Generations) -> bool {
+        self.generations == *own || self.generations.is_after(own)
     }
 }

@@ -89,7 +89,7 @@ pub use cluster::{
     ClusterConfig, ClusterModes, FailoverSettings, SlotSettings, SynchronousMode, SynchronousSettings,
     new_cluster_ttl,
 };
-pub use cluster_switchover::ClusterSwitchover;
+pub use cluster_switchover::{ClusterSwitchover, SwitchoverOffer};
 pub use custom_methods::{CustomMethod, ReplicaMethod};
 pub use declarations::{Declarations, DeclaredDatabase};
 pub use drill::DrillSettings;

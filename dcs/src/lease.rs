@@ -302,7 +302,6 @@ impl Dcs {
     /// [`RenewError::Store`], authority continues until its deadline.
     pub async fn renew(&self, session: &StoreSession, leadership: &Leadership) -> Result<Moment, RenewError> {
         // A member of the embedded store does both with one answer of a majority, which saves CPU time on each host.
-        // Only clients in its process ask so, because another member may have an older version.
         if let Backend::Raft(store @ RaftStore::Local(_)) = self.backend() {
             let (sent, time_limit) = (Moment::now(), self.renewal_timeout(session));
             match Box::pin(store.renew(session.lease(), self.proof(leadership), time_limit)).await {

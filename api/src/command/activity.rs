@@ -16,14 +16,22 @@ pub static SHOW_ACTIVITY: RestCall<NoBody, Activity> = RestCall::command(
     &[200, 503],
     "Sessions and their locks, slow statements, dead rows, and the age of transaction IDs.",
     |context, NoBody| {
-        Ok(RestCommand::ShowActivity { only_sessions: health::first(context.query(), "only").is_some() })
+        Ok(match health::first(context.query(), "of") {
+            Some(_) => RestCommand::AskLeader("activity"),
+            None => {
+                RestCommand::ShowActivity { only_sessions: health::first(context.query(), "only").is_some() }
+            }
+        })
     },
 )
-.query(&[(
-    "only",
-    "string",
-    "With the value sessions, only these are read. That is cheap enough to call every second.",
-)]);
+.query(&[
+    (
+        "only",
+        "string",
+        "With the value sessions, only these are read. That is cheap enough to call every second.",
+    ),
+    super::OF_LEADER,
+]);
 
 /// `POST /activity`.
 pub static END_SESSION: RestCall<EndSession, SentenceBody> = RestCall::command(

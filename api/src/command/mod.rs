@@ -165,6 +165,8 @@ pub enum RestCommand {
     Backup(crate::backups::BackupRequest),
     /// Returns the audit log (`GET /audit`).
     Audit,
+    /// Returns the answer of the leader to a `GET` of this path, for a client that reaches only this member.
+    AskLeader(&'static str),
     /// A command about actions that need an approval (`/approvals`).
     Consult(ApprovalCommand),
 }
@@ -201,12 +203,17 @@ impl RestCommand {
             | Self::PutConfig(_)
             | Self::Quarantine(_)
             | Self::Audit
+            | Self::AskLeader(_)
             | Self::Keyring { .. }
             | Self::Consult(_)
             | Self::Failsafe(_) => false,
         }
     }
 }
+
+/// The query of a call that can become [`RestCommand::AskLeader`].
+const OF_LEADER: (&str, &str, &str) =
+    ("of", "string", "With the value leader, this member passes the question on to the leader.");
 
 /// The reply of a node.
 #[derive(Debug, Clone, PartialEq)]

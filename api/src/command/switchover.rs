@@ -51,8 +51,12 @@ pub static CHECK_SWITCHOVER: RestCall<NoBody, SwitchoverCheck> = RestCall::comma
     "/operation/check",
     &[200, 503],
     "What a switchover from this member would lose, and which members could take writes at once.",
-    |_, _| Ok(RestCommand::CheckSwitchover),
-);
+    |context, _| match crate::health::first(context.query(), "of") {
+        Some(_) => Ok(RestCommand::AskLeader("operation/check")),
+        None => Ok(RestCommand::CheckSwitchover),
+    },
+)
+.query(&[super::OF_LEADER]);
 
 /// The answers to the questions before a planned switchover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,6 +1,7 @@
 //! Creates the status page: one HTML page without other files, which a browser gets at `/`. The
 //! page reads the same documents as other clients.
 
+use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd, html};
 use std::sync::LazyLock;
 
 use base64::Engine as _;
@@ -27,24 +28,33 @@ static PAGE: LazyLock<(String, String)> = LazyLock::new(|| {
     (page, policy)
 });
 
-/// The page Troubleshooting of the manual as its source text, with an anchor for each heading.
+/// The page Troubleshooting of the manual, with an anchor for each heading. Its samples of output would look like the
+/// state of this cluster, and its links lead to pages that the member does not have. So both are left out.
 static TROUBLESHOOTING: LazyLock<String> = LazyLock::new(|| {
-    let text =
-        include_str!("../../../docs/src/operate/symptoms.md").replace('&', "&amp;").replace('<', "&lt;");
-    let lines = text.lines().filter(|line| !line.starts_with("```")).map(|line| {
-        match line.strip_prefix("## ").or(line.strip_prefix("# ")) {
-            Some(title) => format!(
-                "</pre><h2 id=\"{}\">{title}</h2><pre>",
-                title.replace(|c: char| !c.is_ascii_alphabetic(), "")
-            ),
-            None => format!("{line}\n"),
+    let mut source =
+        Parser::new_ext(include_str!("../../../docs/src/operate/symptoms.md"), Options::ENABLE_TABLES)
+            .peekable();
+    let mut events = Vec::new();
+    while let Some(mut event) = source.next() {
+        match (&mut event, source.peek()) {
+            (Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(kind))), _) if **kind == *"output" => {
+                source.find(|event| *event == Event::End(TagEnd::CodeBlock));
+                continue;
+            }
+            (Event::Start(Tag::Link { .. }) | Event::End(TagEnd::Link), _) => continue,
+            (Event::Start(Tag::Heading { id, .. }), Some(Event::Text(title))) => {
+                *id = Some(title.replace(|c: char| !c.is_ascii_alphabetic(), "").into());
+            }
+            _ => {}
         }
-    });
-    format!(
+        events.push(event);
+    }
+    let mut page = format!(
         "<!DOCTYPE html><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
-         <title>Troubleshooting</title><style>{STYLE}</style><pre>{}</pre>",
-        lines.collect::<String>()
-    )
+         <title>Troubleshooting</title><style>{STYLE} h2 {{ margin-top: 2rem; }}</style>"
+    );
+    html::push_html(&mut page, events.into_iter());
+    page
 });
 
 /// Returns the page to which advice links. The member serves it, because a database network may reach no other site.

@@ -13,6 +13,8 @@ const MINUTE = 60;
 const HOUR = 3600;
 // Samples that are more seconds apart than this are not connected: the member was down.
 const GAP = 90;
+// A lag of this many bytes is shown at the top.
+const NOTABLE_LAG = 1 << 20;
 
 const ENDED = "Your login is no longer valid. Nothing was changed. Log in again.";
 const CLASSES = { ok: "good", warning: "warn" };
@@ -23,18 +25,6 @@ const APPROVED = {
   forget: "The records of this cluster can then be removed from the store.",
   purge: "This entry of the quarantine is deleted at once. This cannot be undone.",
 };
-// Plain words for the sentences that the log keeps from Patroni, because tools parse them.
-const PLAIN_WORDS = [
-  ["no action. I am the leader with the lock", "running as the primary"],
-  ["I am the leader with the lock", "running as the primary"],
-  ["no action. I am the standby leader with the lock", "leading this standby cluster, and following the other cluster"],
-  ["I hold the lock, and follow the other cluster", "leading this standby cluster, and following the other cluster"],
-  [/no action\. I am a secondary following the leader \((.*)\)/, "running as a standby, with $1 as the leader"],
-  ["continue to run as a leader because failsafe mode is enabled and enough members are accessible",
-    "running as the primary in failsafe mode: the store does not answer, but enough members do"],
-  ["PAUSE: no action; there", "paused: there"],
-  ["PAUSE: ", "paused: "],
-];
 
 let login = null;
 let overview = null;
@@ -102,6 +92,7 @@ const time = seconds => new Date(seconds * 1000).toLocaleString();
 const minute = seconds => new Date(seconds * 1000).toLocaleString([], { dateStyle: "short", timeStyle: "short" });
 const members = () => overview?.cluster?.members ?? [];
 const reportOf = name => overview.reports.find(report => report.name === name);
+const lagOf = member => typeof member.replay_lag === "number" ? member.replay_lag : member.lag;
 const isSilent = member => overview.silent.includes(member.name);
 // A standby in the state running receives no WAL.
 const follows = member => ["streaming", "in archive recovery"].includes(member.state) && !isSilent(member);
@@ -122,6 +113,9 @@ function roleOf(member) {
 function pageOf(member) {
   try {
     const url = new URL("/", member.api_url);
+    // The members answer with and without TLS, and a browser does not know their authority.
+    const own = new URL(members().find(one => one.name === overview.name)?.api_url ?? location.href);
+    if (url.protocol === "https:" && own.protocol === "https:" && own.port === location.port) url.protocol = location.protocol;
     return ["http:", "https:"].includes(url.protocol) ? url.href : null;
   } catch {
     return null;
@@ -136,7 +130,7 @@ function memberCells(member) {
   const disk = Math.max(...Object.values(report?.disks ?? {}));
   const [used, possible] = report?.connections ?? [];
   const state = isSilent(member) ? "does not answer" : member.state + (member.pending_restart ? ", must be restarted" : "");
-  const lag = typeof member.replay_lag === "number" ? member.replay_lag : member.lag;
+  const lag = lagOf(member);
   return {
     name: member.name, isHere: member.name === overview.name, page: pageOf(member), leads: leads(member),
     role: roleOf(member), isDown: isDown(member),
@@ -169,7 +163,7 @@ function memberRow(member) {
 
 // The problems of the verdict, and what else waits for a person.
 function attention() {
-  const list = [...overview.verdict.problems, ...overview.sites.warnings];
+  const list = [...overview.verdict.findings, ...overview.sites.warnings];
   if (overview.operation) list.push(`Operation: ${overview.operation}. To watch or cancel it, run matriarchctl operation.`);
   const planned = overview.cluster?.scheduled_switchover;
   if (planned) list.push(`A switchover from ${planned.from ?? "the leader"} to ${planned.to ?? "the best standby"} is planned for ${planned.at}.`);
@@ -183,14 +177,13 @@ function parent(name, children, attributes) {
   return made;
 }
 
-// Makes a link of the advice at the end of a text.
-function withLink(text) {
-  const [before, title] = text.split("See Troubleshooting: ");
-  return title ? [before, "See ", element("a", title, { href: `${base}troubleshooting#${title.replace(/[^a-z]/gi, "")}` })] : [text];
+// A sentence, or a finding with the link to its help.
+function withHelp(one) {
+  if (!one.help) return [one.text ?? one];
+  return [`${one.text} See `, element("a", `${one.help}.`, { href: `${base}troubleshooting#${one.help.replace(/[^a-z]/gi, "")}` })];
 }
 
-const inPlainWords = text => PLAIN_WORDS.reduce((result, [from, to]) => result.replace(from, to), text);
-const items = list => list.map(text => parent("li", withLink(inPlainWords(text))));
+const items = list => list.map(one => parent("li", withHelp(one)));
 
 // The members as a tree of who streams from whom. One that streams from no member is a root.
 function tree() {
@@ -295,10 +288,10 @@ function activitySections({ sessions, blockers = [], statements, tables, xid_age
 
 function showActivity() {
   const leader = members().find(leads);
-  const elsewhere = leader && leader.name !== overview.name ? ` For the primary, open the page of ${leader.name}.` : "";
+  const source = leader?.name ?? overview.name;
   const note = !login ? "Log in below to see locks, transactions and slow statements." :
-    activity.read ? `On ${overview.name}.` : `PostgreSQL on ${overview.name} does not answer.`;
-  fill("activity", [note + elsewhere, login && activity.read ? activitySections(activity.read) : []], ([text, sections]) => [
+    activity.read ? `On ${source}.` : `PostgreSQL on ${source} does not answer.`;
+  fill("activity", [note, login && activity.read ? activitySections(activity.read) : []], ([text, sections]) => [
     element("p", text, { class: "note" }),
     ...sections.flatMap(([title, lines]) => [element("h3", title), parent("ul", lines.map(one => element("li", one)))]),
   ]);
@@ -351,7 +344,10 @@ function show() {
   fill("title", [overview.scope], texts => texts);
   fill("here", [`This page comes from ${overview.name}.`], texts => texts);
   const list = attention();
-  fill("summary", overview.verdict.summary, withLink);
+  fill("summary", overview.verdict.outage ?? overview.verdict.summary, withHelp);
+  const behind = members().filter(member => !leads(member) && lagOf(member) >= NOTABLE_LAG);
+  fill("lags", behind.map(member => `${member.name} is ${size(lagOf(member))} behind. `), texts => texts);
+  byId("lags").hidden = !behind.length;
   byId("summary").className = CLASSES[overview.verdict.health] ?? "bad";
   byId("details").hidden = false;
   byId("waiting").hidden = !list.length;
@@ -361,19 +357,19 @@ function show() {
   byId("sites").hidden = !overview.sites.losses.length;
   table("site", overview.sites.losses.map(one => ({ Site: one.site, Hosts: one.hosts.join(", "), "What happens": one.outcome, Loses: one.loss })), "");
   showActivity();
-  fill("because", overview.reports.map(report => `${report.name}: ${report.because}`).sort(), items);
+  fill("because", overview.reports.map(report => `${report.name}: ${report.plain ?? report.because}`).sort(), items);
   const leader = reportOf(members().find(leads)?.name);
   table("history", historyRows(), "The leader has never changed.");
   table("slot", slotRows(leader), leader ? "None. They are read once a minute." : "Only a leader that answers knows the slots.");
   showBackups(leader);
-  const mayApprove = one => one.takes === "confirm" || login?.role === "approve";
+  const mayApprove = one => login?.role === "approve" || (one.takes === "confirm" && login?.role === "operate");
   showActions([...actions(), ...approvals.list.filter(mayApprove).map(approval)]);
 }
 
 async function update() {
   overview = await readOverview();
   if (login && Date.now() >= activity.due) {
-    const answer = await request("activity", { authorize: true }).catch(() => null);
+    const answer = await request(members().some(leads) ? "activity?of=leader" : "activity", { authorize: true }).catch(() => null);
     activity = { read: answer?.ok ? await answer.json() : null, due: Date.now() + PAUSE_OF_ACTIVITY };
   }
   const warnings = overview.reports[0].warnings.join();
@@ -393,14 +389,14 @@ async function openApprovals() {
 // The actions that a user with the role operate may start, each with a text that says what will happen.
 function actions() {
   const { name: here, cluster } = overview;
-  if (!login || !cluster) return [];
+  if (!login || login.role === "read" || !cluster) return [];
   const leader = cluster.members.find(leads);
   const list = [];
   if (leader) {
     for (const member of cluster.members.filter(member => !leads(member) && follows(member))) {
       list.push({
         name: `Switch over to ${member.name}`, method: "POST", path: "switchover",
-        body: { leader: leader.name, candidate: member.name },
+        body: { leader: leader.name, candidate: member.name }, check: () => checkSwitchover(member.name),
         text: `${member.name} becomes the primary. ${leader.name} becomes a standby. Clients cannot write for about a second, and their open transactions on ${leader.name} end with an error.`,
       });
     }
@@ -420,6 +416,15 @@ function actions() {
     : { name: "Pause", method: "PATCH", path: "config", body: { pause: true },
         text: "matriarch leaves all servers as they are. If the primary fails, NO standby takes over until you resume." });
   return list;
+}
+
+// What matriarchctl says before a switchover.
+async function checkSwitchover(candidate) {
+  const answer = await request("operation/check?of=leader", { authorize: true, signal: AbortSignal.timeout(60000) });
+  if (!answer.ok) throw new Error((await answer.text()).trim());
+  const { losses, candidates } = await answer.json();
+  const objection = candidates[candidate] ? [`${candidate} cannot take over now: ${candidates[candidate].cause}`] : [];
+  return [...objection, ...losses, ...overview.warnings];
 }
 
 // To approve, the request is sent back as it was shown. So a changed request cannot be approved by mistake.
@@ -449,8 +454,12 @@ function showActions(list) {
   });
 }
 
-function ask(action) {
+async function ask(action) {
   const dialog = byId("confirm");
+  if (action.check) byId("answer").textContent = `${action.name}: checking…`;
+  const warnings = await action.check?.().catch(error => [`It is not known what would be lost: ${error.message}`]) ?? [];
+  if (action.check) byId("answer").textContent = "";
+  byId("confirm-warnings").replaceChildren(...items(warnings));
   byId("confirm-title").textContent = `${action.name}?`;
   byId("confirm-text").textContent = action.text;
   byId("confirm-yes").textContent = action.name;
@@ -510,7 +519,6 @@ byId("login").addEventListener("submit", async event => {
     const answer = await request("login", { authorize: true, headers: { Authorization: header } });
     if (!answer.ok) return logOut(`The login was refused: ${answer.status === 401 ? "wrong user or password" : (await answer.text()).trim()}.`);
     const user = await answer.json();
-    if (user.role === "read") return logOut(`${user.name} has the role read: this user cannot change anything.`);
     login = { header, role: user.role };
     byId("login-name").textContent = `You are ${user.name ?? byId("user").value}, with the role ${user.role}.`;
     byId("login").hidden = true;

@@ -139,12 +139,15 @@ fn one(seed: u64, schedule: &str) -> anyhow::Result<()> {
 fn two_clusters(asked: &SimArgs) -> anyhow::Result<()> {
     let seeds = asked.seed.map_or(asked.from..asked.from + asked.seeds, |seed| seed..seed + 1);
     let (mut promotions, mut returns, mut failed) = (0, 0, 0);
+    let (mut taken_over, mut withdrawn) = (0, 0);
     for seed in seeds.clone() {
         let pair = TwoClusters::play(seed, asked.seed.is_some());
         if asked.seed.is_some() {
             print!("{}", pair.transcript());
         }
         (promotions, returns) = (promotions + pair.promotions, returns + pair.returns);
+        (taken_over, withdrawn) =
+            (taken_over + pair.switchovers.taken_over, withdrawn + pair.switchovers.withdrawn);
         let violations = pair.violations();
         if !violations.is_empty() {
             println!("seed {seed}: {}", violations.join("; "));
@@ -153,6 +156,7 @@ fn two_clusters(asked: &SimArgs) -> anyhow::Result<()> {
     }
     let count = seeds.end - seeds.start;
     println!("{count} seeds: {promotions} promotions; {returns} times a cluster found that it was replaced");
+    println!("{taken_over} switchovers between the clusters; {withdrawn} more were withdrawn");
     anyhow::ensure!(failed == 0, "{failed} of {count} seeds broke an invariant");
     Ok(())
 }

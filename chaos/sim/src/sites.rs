@@ -94,6 +94,9 @@ impl World {
         if is_replaced
             || (settings.standby_cluster.is_some() && matches!(answer.state, PartnerState::Primary(_)))
         {
+            if answer.generations.is_after(&settings.generations) {
+                matriarch_config::ClusterSwitchover::write(None, &mut settings.document);
+            }
             settings.generations = answer.generations;
         }
         self.store.records.config = Some(self.store.commit());

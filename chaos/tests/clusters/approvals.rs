@@ -15,7 +15,7 @@ pub type ApproverLogin = (&'static str, &'static str);
 pub const ALICE: ApproverLogin = ("alice", "alice's password");
 pub const BOB: ApproverLogin = ("bob", "bob's password");
 const ROBOT: ApproverLogin = ("robot", "the robot's password");
-const EVE: ApproverLogin = ("eve", "eve's password");
+pub const EVE: ApproverLogin = ("eve", "eve's password");
 
 /// The users' section of a node's configuration.
 pub fn users() -> Value {

@@ -88,6 +88,7 @@ mod rest;
 mod rest_without_login;
 mod restart_reinit;
 mod role_settings;
+mod services;
 mod sessions;
 mod shards;
 mod sick_leader;

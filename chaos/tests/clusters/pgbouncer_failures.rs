@@ -153,7 +153,7 @@ async fn a_pgbouncer_that_is_restarted_during_a_planned_stop_gets_the_address() 
 async fn a_restarted_pgbouncer_does_not_wait_after_a_failed_login() {
     let (cluster, bouncer) = single_node().await;
     let leader = &cluster.nodes[0];
-    let thread = StoppedThread::take(leader.thread("pgbouncer").unwrap()).unwrap();
+    let thread = StoppedThread::take(leader.thread("routing").unwrap()).unwrap();
     let bouncer = restart_with_wrong_address(&cluster, bouncer).await;
     let failed = until(TIMEOUT, "a failed login", async || {
         let _ = SqlSession::open(bouncer.address, Duration::from_millis(200)).await;

@@ -1,7 +1,7 @@
 """Opens the status page of a member in Chromium and does what a person would do.
 
 Arguments: the browser, the page's address, the address of a proxy in front of it, the name of the first leader,
-user and password. Prints what the caller has to do next, and waits for a line when that is done. Ends with 0 if
+and two users with their passwords. Prints what the caller has to do next, and waits for a line when that is done. Ends with 0 if
 the page has shown all of it without a reload.
 """
 
@@ -10,7 +10,7 @@ import sys
 
 from playwright.sync_api import expect, sync_playwright
 
-chromium, url, proxy, first, user, password = sys.argv[1:]
+chromium, url, proxy, first, user, password, reader, readers_password = sys.argv[1:]
 expect.set_options(timeout=60_000)
 
 
@@ -19,8 +19,8 @@ def ask(text):
     sys.stdin.readline()
 
 
-def log_in(page, password):
-    page.fill("#user", user)
+def log_in(page, password, name=user):
+    page.fill("#user", name)
     page.fill("#password", password)
     page.keyboard.press("Enter")
 
@@ -77,10 +77,42 @@ def behind_proxy(browser):
     page.close()
 
 
+def on_call(browser):
+    """What a person with the role read sees on a phone, on the page of a standby."""
+    page = browser.new_page(viewport={"width": 360, "height": 640})
+    page.goto(url)
+    ask("block twelve updates")
+    log_in(page, readers_password, reader)
+    expect(page.locator("#activity")).to_contain_text(f"On {first}.")
+    expect(page.locator("#activity h3").first).to_have_text("Holds the locks")
+    expect(page.locator("#activity li").first).to_contain_text("alter table t add later")
+    assert page.locator("#actions button").count() == 0, "this role changes nothing"
+    ask("end those sessions")
+
+    ask("let this standby lag")
+    page.evaluate("scrollTo(0, 0)")
+    expect(page.locator("#lags")).to_contain_text("MB behind")
+    expect(page.locator("#lags")).to_be_in_viewport(ratio=1)
+    page.locator("#waiting").get_by_role("link", name="A standby is lagging or down").click()
+    expect(page.get_by_role("heading", name="A standby is lagging or down")).to_be_in_viewport()
+    text = page.inner_text("body")
+    assert "](" not in text and "`" not in text and "10.0.0.1" not in text, text
+    ask("resume its replay")
+
+    page.goto(url)
+    page.locator("#member-rows").get_by_role("link", name=first).click()
+    expect(page.locator("#here")).to_contain_text(f"This page comes from {first}")
+    ask("damage the backup")
+    expect(page.locator("#backup-rows")).to_contain_text("DAMAGED")
+    ask("make the repository unreadable")
+    page.close()
+
+
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
     other_browsers(browser)
     behind_proxy(browser)
+    on_call(browser)
 
     page = browser.new_page()
     errors, requests = [], []
@@ -101,6 +133,7 @@ with sync_playwright() as playwright:
     expect(summary).to_contain_text("is the primary and takes writes. 1 of 2 standbys")
     expect(page.locator("#waiting")).to_contain_text(f"{first} is gone")
     expect(page.locator("#history-rows")).to_contain_text(f"failover from {first}: ")
+    expect(page.locator("#backup-none")).to_contain_text("The repository cannot be read")
     second = leader.inner_text().split(" ")[0]
     assert second != first, second
     assert page.locator("#actions button").count() == 0, "without a login the page is read-only"
@@ -109,6 +142,8 @@ with sync_playwright() as playwright:
     log_in(page, "wrong")
     expect(page.locator("#answer")).to_contain_text("refused")
     log_in(page, password)
+    open_dialog(page, f"Switch over to {first}", "unlogged")
+    page.keyboard.press("Enter")
     done(page, f"Switch over to {first}", f"{first} becomes the primary. {second} becomes a standby.")
     expect(page.locator("#history-rows")).to_contain_text(f"switchover from {second}: an operator asked for it")
     expect(summary).to_contain_text(f"{first} is the primary and takes writes. 2 of 2 standbys")

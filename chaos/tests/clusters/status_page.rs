@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 use matriarch_chaos::cluster::packages::{self, RequiredProgram};
 use matriarch_chaos::cluster::process::{self, Launch};
@@ -13,7 +14,9 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::approvals::{ALICE, BOB, call, users, waiting};
+use crate::approvals::{ALICE, BOB, EVE, call, users, waiting};
+use crate::backups::{self, has_backup, with_backups_on};
+use matriarch_chaos::cluster::sql::SqlSession;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -53,12 +56,55 @@ async fn proxy(cluster: &Cluster, node: &ClusterNode) -> String {
 }
 
 /// Does what the script asks for. `here` serves the page.
-async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted: &str) {
+async fn obey(
+    cluster: &Cluster,
+    first: &ClusterNode,
+    here: &ClusterNode,
+    wanted: &str,
+    held: &mut JoinSet<()>,
+) {
+    let repository = cluster.dir().join("backups");
     match wanted {
+        "block twelve updates" => {
+            first.sql("create table t (id int)").await.unwrap();
+            let older = std::iter::repeat_n("begin; select txid_current()", 5);
+            let blocked = std::iter::repeat_n("update t set id = 1", 12);
+            for sql in older.chain(["begin; alter table t add later int"]).chain(blocked) {
+                let session = SqlSession::open(first.postgres, TIMEOUT).await.unwrap();
+                let is_blocked = sql.starts_with("update");
+                if !is_blocked {
+                    session.rows(sql, TIMEOUT).await.unwrap();
+                }
+                held.spawn(async move {
+                    if is_blocked {
+                        drop(session.rows(sql, TIMEOUT).await);
+                    }
+                    std::future::pending::<()>().await;
+                });
+            }
+        }
+        "end those sessions" => held.shutdown().await,
+        "let this standby lag" => {
+            here.sql("select pg_wal_replay_pause()").await.unwrap();
+            first.sql("select pg_logical_emit_message(true, '', repeat('x', 3000000))").await.unwrap();
+        }
+        "resume its replay" => drop(here.sql("select pg_wal_replay_resume()").await.unwrap()),
+        "damage the backup" => {
+            let label = has_backup(cluster, first).await["backups"][0]["label"].as_str().unwrap().to_owned();
+            std::fs::remove_file(repository.join("backup/demo").join(label).join("pg_data/base/1/1259.lz4"))
+                .unwrap();
+            backups::refused(cluster, &["backup", "verify"], "repair or expire").await;
+        }
+        "make the repository unreadable" => {
+            for file in ["backup.info", "backup.info.copy"] {
+                std::fs::write(repository.join("backup/demo").join(file), "garbage").unwrap();
+            }
+        }
         "kill the leader" => first.kill(),
         "start the old leader" => {
             first.start().unwrap();
-            cluster.wait_healthy(TIMEOUT).await.unwrap();
+            let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+            leader.sql("create unlogged table cache as select 1").await.unwrap();
         }
         "wait until all are healthy" => drop(cluster.wait_healthy(TIMEOUT).await.unwrap()),
         "request an approval" => drop(waiting(here, ALICE, "unprotect").await),
@@ -87,16 +133,18 @@ async fn obey(cluster: &Cluster, first: &ClusterNode, here: &ClusterNode, wanted
 #[tokio::test]
 async fn the_page_follows_a_failover_operates_and_tells_what_is_wrong() {
     let spec = Spec::generated(3).local(&users()).dcs(&json!({"matriarch": {"deletion_protection": true}}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let (cluster, _) = with_backups_on(spec).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     let here = replicas[0];
     let (url, proxy) = (format!("http://{}/", here.rest), proxy(&cluster, here).await);
-    let mut person = browser("status_page.py", &[&url, &proxy, &leader.name, BOB.0, BOB.1]).await;
+    let mut person =
+        browser("status_page.py", &[&url, &proxy, &leader.name, BOB.0, BOB.1, EVE.0, EVE.1]).await;
     let mut lines = BufReader::new(person.stdout.take().unwrap()).lines();
     let (mut done, mut errors) = (person.stdin.take().unwrap(), person.stderr.take().unwrap());
     let played = async {
+        let mut held = JoinSet::new();
         while let Some(wanted) = lines.next_line().await.unwrap() {
-            obey(&cluster, leader, here, &wanted).await;
+            obey(&cluster, leader, here, &wanted, &mut held).await;
             done.write_all(b"\n").await.unwrap();
         }
         let mut text = String::new();

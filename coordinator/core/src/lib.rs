@@ -8,6 +8,7 @@
 extern crate alloc;
 
 mod bootstrap;
+pub mod cluster_switchover;
 pub mod data_dir;
 mod decide;
 mod decision;

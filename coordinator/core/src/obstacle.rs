@@ -224,11 +224,12 @@ impl fmt::Display for Obstacle {
             Self::Replaying { bytes, seconds } => {
                 write!(f, "it must replay {bytes} bytes of WAL before it can take writes")?;
                 seconds.map_or(Ok(()), |seconds| write!(f, ", which takes about {seconds} s"))?;
-                f.write_str("; wait for that, or use matriarchctl failover")
+                // The alternate form is for a caller that waits already.
+f.write_str(if f.alternate() { "" } else { "; wait for that, or use matriarchctl failover" })
             }
             Self::NoVotesYet(seconds) => write!(
                 f,
-                "newly started daemons do not vote at first (failsafe_mode), so it could not lead for {seconds} s; try again then"
+                "newly started daemons do not vote at first (failsafe_mode), so it could not lead for {seconds} s"
             ),
         }
     }

@@ -42,6 +42,22 @@ fn the_files_of_the_last_release_are_read() {
     assert_eq!((audit.acts.len(), audit.breaks.len()), (2, 0));
 }
 
+#[test]
+fn files_with_former_keys_are_read() {
+    fn read<T: Serialize + DeserializeOwned>(text: &str) -> Value {
+        serde_json::to_value(matriarch_postgres::migration::from_json::<T>(text.as_bytes()).unwrap()).unwrap()
+    }
+    let ticket = read::<matriarch_data_dir::quarantine::Ticket>(
+        r#"{"at": "", "why": "\"floor\": 1", "evidence": "", "system_id": "7", "moves": [], "done": false,
+            "renewal": {"incoming": "/new", "system": 1, "inode": 2, "floor": 500, "exchanging": true}}"#,
+    );
+    assert_eq!((&ticket["new_copy"]["minimum_lsn"], &ticket["why"]), (&500.into(), &"\"floor\": 1".into()));
+    let mark = read::<matriarch_postgres::unfinished::UnfinishedMark>(r#"{"what":"rewind","floor":7}"#);
+    assert_eq!(mark["minimum_lsn"], 7);
+    let subject = r#"{"deed":"purge","place":"n1","object":"entry"}"#;
+    assert_eq!(read::<matriarch_core::data_dir::approval::ApprovalSubject>(subject)["action"], "purge");
+}
+
 #[tokio::test]
 async fn the_store_of_the_last_release_is_read() {
     let dir = tempfile::tempdir().unwrap();

@@ -93,7 +93,7 @@ fn load(paths: &Paths) -> Result<Vec<StoredApproval>, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(files("reading", path)(error)),
     };
-    match serde_json::from_slice(&bytes) {
+    match matriarch_postgres::migration::from_json(&bytes) {
         Ok(stored) => Ok(stored),
         Err(error) => {
             let aside = paths.beside(&format!(".approvals.damaged-{}", jiff::Timestamp::now().as_second()));

@@ -32,7 +32,6 @@ pub(super) struct ReplacementDir {
     pub(super) system: u64,
     pub(super) inode: u64,
     /// WAL position that the new server must pass before it votes or counts as a copy.
-    #[serde(alias = "floor")]
     pub(super) minimum_lsn: Option<u64>,
     /// True if the copy is complete and the exchange was allowed. After a crash, an exchange that
     /// has begun is completed.

@@ -68,16 +68,6 @@ pub fn sizes(
     Ok(sizes)
 }
 
-/// Renames the keys of a ticket that an earlier build has written, as the aliases of `Ticket` do.
-fn with_present_keys(mut ticket: Map<String, Value>) -> Map<String, Value> {
-    for (former, present) in [("doomed", "to_delete"), ("renewal", "new_copy")] {
-        if let Some(value) = ticket.remove(former) {
-            ticket.insert(present.to_owned(), value);
-        }
-    }
-    ticket
-}
-
 fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
     let is_folder = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
     let has_data = is_folder(&path.join("data"));
@@ -98,7 +88,8 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
         );
     }
     let ticket = match fs::read(path.join("ticket.json")) {
-        Ok(bytes) => serde_json::from_slice::<Map<String, Value>>(&bytes).map_err(|error| error.to_string()),
+        Ok(bytes) => matriarch_postgres::migration::from_json::<Map<String, Value>>(&bytes)
+            .map_err(|error| error.to_string()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return match () {
                 () if name == "incoming" => found("incoming", None, Map::new()),
@@ -111,7 +102,7 @@ fn read_entry(path: &Path, name: &str) -> QuarantineEntry {
         }
         Err(error) => Err(error.to_string()),
     };
-    match ticket.map(with_present_keys) {
+    match ticket {
         Err(error) => {
             let problem = format!("its ticket cannot be read ({error}): its content stays; look at it");
             found("damaged", Some(&problem), Map::new())

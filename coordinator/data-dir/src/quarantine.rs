@@ -50,7 +50,7 @@ pub struct Ticket {
     /// The moves, in this order.
     pub(super) moves: Vec<PlannedMove>,
     /// The new copy that replaces the data directory, if there is one.
-    #[serde(alias = "renewal", default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) new_copy: Option<ReplacementDir>,
     /// The quarantine entry that replaces the data directory, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,7 +63,7 @@ pub struct Ticket {
     pub(super) snapshot: Option<DataDirSnapshot>,
     /// The directories that are being deleted. If this is not empty, the entry can no longer be
     /// restored.
-    #[serde(alias = "doomed", default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) to_delete: Vec<ToDelete>,
     /// True if all moves are done.
     pub(super) done: bool,
@@ -73,7 +73,7 @@ impl Ticket {
     /// Parses the ticket. If the ID of a file system has changed since, for example after a
     /// reboot, updates it in the ticket.
     pub(super) fn of(entry: &Path, text: &[u8]) -> serde_json::Result<Self> {
-        let mut ticket: Self = serde_json::from_slice(text)?;
+        let mut ticket: Self = matriarch_postgres::migration::from_json(text)?;
         let outside = ticket.moves.iter().filter(|step| !step.to.starts_with(entry));
         let mut new_ids: BTreeMap<u64, u64> =
             outside.filter_map(|step| Some((step.system, step.file_system_after_move()?))).collect();

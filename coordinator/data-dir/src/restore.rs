@@ -124,7 +124,6 @@ pub(super) struct PutBack {
     entry: PathBuf,
     pub(super) moves: Vec<PlannedMove>,
     /// WAL position that the server must pass before it votes or counts as a copy.
-    #[serde(alias = "floor")]
     minimum_lsn: u64,
     /// True if all current files were moved to the quarantine.
     emptied: bool,

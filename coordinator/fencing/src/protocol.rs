@@ -254,7 +254,6 @@ impl FencerCommand {
                 message
             }
             Self::Firewall(FirewallPort { wanted, table, port, addresses, refuses_new }) => {
-                // An older fencer ignores the kind G, and keeps its rules.
                 let kind = if *refuses_new { b'G' } else { b'F' };
                 let mut message = message(kind, &[(*wanted).into(), (*port).into()]);
                 let addresses: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
@@ -384,17 +383,16 @@ impl FencerReport {
                 realtime: take(rest)? == 1,
                 spared: take(rest)? == 1,
             },
-            // Earlier versions of the fencer have no watchdog, no lease firewall and no remote fencing.
-            watch: match (take(rest).unwrap_or(0), take(rest).unwrap_or(0)) {
+            watch: match (take(rest)?, take(rest)?) {
                 (1, seconds) => WatchdogState::Active(seconds),
                 (2, seconds) => WatchdogState::TooLong(seconds),
                 (3, error) => WatchdogState::Failed(i32::try_from(error).unwrap_or(libc::EIO)),
                 _ => WatchdogState::Off,
             },
-            firewall: FirewallState::decode(take(rest).unwrap_or(0)),
+            firewall: FirewallState::decode(take(rest)?),
             remote: RemoteReport {
-                fenced: Revision(take(rest).unwrap_or(0).cast_signed()),
-                error: i32::try_from(take(rest).unwrap_or(0)).unwrap_or(libc::EIO),
+                fenced: Revision(take(rest)?.cast_signed()),
+                error: i32::try_from(take(rest)?).unwrap_or(libc::EIO),
                 wrong_secret: take_sender(rest),
                 other_epoch: take_sender(rest),
             },

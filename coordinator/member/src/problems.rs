@@ -187,6 +187,8 @@ pub fn summary(failure: &str) -> String {
             .filter(|line| !is_refused_client(line))
             .find_map(|line| line.find(word).and_then(|from| line.get(from..)))
     });
+    // An object store explains a refusal in XML, below the request and its headers.
+    let why = rest.split_once("<Message>").and_then(|(_, text)| Some(text.split_once('<')?.0)).or(why);
     let why = why.or(rest.lines().last()).unwrap_or_default().trim();
     // For an error in a configuration file, Postgres writes the cause into an earlier line.
     let is_summary =

@@ -24,6 +24,7 @@ pub mod indexes;
 pub mod initdb;
 pub mod last_wal;
 pub mod lost_hints;
+pub mod migration;
 pub mod operator_files;
 mod original_conf;
 pub mod page_scan;

@@ -48,7 +48,7 @@ impl ParameterCatalog {
     }
 
     /// Removes parameters that the server does not know (P142) or cannot parse, and moves numbers
-    /// into the valid range (P143). Returns one sentence for each change.
+    /// into the valid range (P143). Returns the changes.
     ///
     /// The installed server checks the values without any configuration file. Names with a dot
     /// belong to extensions and are accepted.
@@ -56,36 +56,34 @@ impl ParameterCatalog {
         &self,
         paths: &Paths,
         parameters: &mut BTreeMap<String, String>,
-    ) -> Result<Vec<String>, CommandError> {
+    ) -> Result<Vec<Correction>, CommandError> {
         let mut changes = Vec::new();
         parameters.retain(|name, value| {
             let why = postgres_parameters::why_uncheckable(value);
             let why = why.or((!postgres_parameters::is_name(name)).then_some("is not a parameter"));
-            changes.extend(why.map(|why| format!("{} is left out, because it {why}", name.escape_debug())));
+            changes.extend(why.map(|why| Correction::leave_out(format!("{} {why}", name.escape_debug()))));
             why.is_none()
         });
         // The server reports one error at a time. Each needs one or two more rounds.
         for _ in 0..=2 * parameters.len() {
             let Some(message) = first_error(paths, parameters).await? else { break };
             let Some((name, value)) = parameters.iter().find(|(name, _)| message.names(name)) else {
-                changes.push(format!("Postgres does not accept its parameters as they are: {}", message.0));
+                let cause = format!("Postgres does not accept its parameters as they are: {}", message.0);
+                changes.push(Correction { cause, action: "they are kept".to_owned() });
                 break;
             };
             let (name, value) = (name.clone(), value.clone());
             match self.nearest_valid(&name, &value, &message).filter(|near| *near != value) {
                 Some(near) => {
-                    changes.push(format!(
-                        "{name} cannot be {value} in this version of Postgres; {near} is used"
-                    ));
+                    let cause = format!("{name} cannot be {value} in this version of Postgres");
+                    changes.push(Correction { cause, action: format!("{near} is used") });
                     parameters.insert(name, near);
                 }
                 None => {
-                    changes.push(match message.0.starts_with("unrecognized") {
-                        true => format!("this version of Postgres has no parameter {name}; it is left out"),
-                        false => {
-                            format!("{name} is left out, because Postgres cannot read it: {}", message.0)
-                        }
-                    });
+                    changes.push(Correction::leave_out(match message.0.starts_with("unrecognized") {
+                        true => format!("this version of Postgres has no parameter {name}"),
+                        false => format!("Postgres cannot read {name}: {}", message.0),
+                    }));
                     parameters.remove(&name);
                 }
             }
@@ -107,6 +105,26 @@ impl ParameterCatalog {
             None => return None,
         };
         Some(number.clamp(rule.least, rule.most).to_string())
+    }
+}
+
+/// What a member does with a parameter that its server would refuse.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Correction {
+    /// What is wrong.
+    pub cause: String,
+    action: String,
+}
+
+impl Correction {
+    fn leave_out(cause: String) -> Self {
+        Self { cause, action: "it is left out".to_owned() }
+    }
+}
+
+impl std::fmt::Display for Correction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; {}", self.cause, self.action)
     }
 }
 

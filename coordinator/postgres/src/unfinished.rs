@@ -28,7 +28,7 @@ pub struct UnfinishedMark {
     pub what: String,
     /// For a rewind: the WAL position of the server before it, in bytes. The server neither votes
     /// nor leads until it has passed this position (F19).
-    #[serde(alias = "floor", default)]
+    #[serde(default)]
     pub minimum_lsn: Option<u64>,
     /// For a rewind: `pg_rewind` has finished and the WAL must be replayed. For a bootstrap: the
     /// backup is restored and must recover.
@@ -72,7 +72,7 @@ impl UnfinishedWork {
     /// Reads the mark. A damaged mark still counts.
     pub fn read(self, paths: &Paths) -> io::Result<Option<UnfinishedMark>> {
         match fs::read(self.path(paths)) {
-            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).unwrap_or_else(|_| UnfinishedMark {
+            Ok(bytes) => Ok(Some(crate::migration::from_json(&bytes).unwrap_or_else(|_| UnfinishedMark {
                 what: "something that can no longer be read".to_owned(),
                 ..UnfinishedMark::default()
             }))),

@@ -180,8 +180,7 @@ async fn check_parameters(before: &Settings, after: &Settings) -> anyhow::Result
         let known = catalog.make_valid(&before.paths, &mut before.parameters(role)).await?;
         let found = catalog.make_valid(&before.paths, &mut after.parameters(role)).await?;
         if let Some(correction) = found.iter().find(|correction| !known.contains(correction)) {
-            // Its second half says what a member would do.
-            bail!("{}", correction.split("; ").next().unwrap_or(correction));
+            bail!("{}", correction.cause);
         }
     }
     Ok(())

@@ -144,7 +144,6 @@ pub struct Clocks {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalSubject {
     /// The action.
-    #[serde(alias = "deed")]
     pub action: ProtectedAction,
     /// The node or the cluster.
     pub place: String,

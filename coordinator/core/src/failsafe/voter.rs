@@ -352,10 +352,7 @@ impl Voter {
             return Err(PromiseRefusal::Old);
         }
         let same = self.promise.as_mut().filter(|last| last.leader == *leader && last.epoch == Some(epoch));
-        // A leader without a revision runs an older version. Then compare only the times.
-        let is_newer =
-            |last: QuestionNumber| if number.0 == Revision(0) { number.1 > last.1 } else { number > last };
-        if same.as_ref().is_some_and(|last| !is_newer(last.number)) {
+        if same.as_ref().is_some_and(|last| number <= last.number) {
             return Err(PromiseRefusal::Replayed);
         }
         if span > local.ttl * 2 {

@@ -228,3 +228,19 @@ fn closed_to_clients(f: &mut fmt::Formatter<'_>, standbys: &str, lacks: Option<u
         ),
     }
 }
+
+impl Reason {
+    /// Returns other words for those sentences that the log keeps from Patroni, because tools parse them.
+    #[must_use]
+    pub fn in_plain_words(&self) -> Option<alloc::string::String> {
+        Some(match self {
+            Self::Leading | Self::HandOverScheduled => "running as the primary".into(),
+            Self::StandbyLeading | Self::FollowRemote => {
+                "leading this standby cluster, and following the other cluster".into()
+            }
+            Self::Following(leader) => alloc::format!("running as a standby, with {leader} as the leader"),
+            Self::Paused => "paused: there is no failover and no fencing".into(),
+            _ => return None,
+        })
+    }
+}

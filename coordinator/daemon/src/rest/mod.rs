@@ -28,6 +28,9 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+/// Time limit for a question that is passed on to the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The parts that REST commands need.
 pub struct CommandQueue {
     /// The store.
@@ -119,9 +122,10 @@ impl CommandRunner {
         if let RestCommand::Failsafe(body) = &command {
             return self.failsafe(body).await;
         }
-        // These commands need only the local disk.
+        // These commands do not need the store.
         match command {
             RestCommand::Quarantine(entry) => return self.records.quarantine(entry).await,
+            RestCommand::AskLeader(path) => return self.ask_leader(path).await,
             RestCommand::Audit => return self.records.audit().await,
             RestCommand::Keyring { request, from } => {
                 let Some(trial) = &self.trial else { return CommandReply::text(503, "") };
@@ -153,6 +157,24 @@ impl CommandRunner {
             RestCommand::PatchConfig(change) => self.patch_config(view, &change).await,
             RestCommand::PutConfig(document) => self.put_config(view, document).await,
             other => CommandReply::text(501, format!("{other:?} is for the node's loop")),
+        }
+    }
+
+    async fn ask_leader(&self, path: &str) -> CommandReply {
+        let view = self.seen.borrow().view.clone().unwrap_or_default();
+        let Some(url) = view.leader_member().and_then(|leader| leader.api_url.as_deref()) else {
+            return CommandReply::text(503, "there is no leader");
+        };
+        let url = matriarch_dcs::url::call_url(url, path);
+        match self
+            .client
+            .ask("GET", &url, None, LEADER_TIMEOUT)
+            .await
+            .map(|answer| (answer.code, answer.json()))
+        {
+            Ok((200, Some(document))) => CommandReply::json(200, document),
+            Ok((code, _)) => CommandReply::text(503, format!("the leader has answered {code}")),
+            Err(error) => CommandReply::text(503, format!("the leader does not answer: {error}")),
         }
     }
 
@@ -374,7 +396,7 @@ mod tests {
                 Duration::from_secs(10),
             ));
             let records = RecordLocations { paths: paths.clone(), quarantine: paths.beside(".quarantine") };
-            let quarantine_tasks = Mailbox::default();
+            let quarantine_tasks = super::Mailbox::default();
             let runner = CommandRunner {
                 dcs: dcs.clone(),
                 seen: seen.clone(),

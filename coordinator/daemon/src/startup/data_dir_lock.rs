@@ -77,19 +77,6 @@ pub fn holder(paths: &Paths) -> Option<u32> {
     name.starts_with("matriarch").then_some(pid)
 }
 
-/// Takes over the folder of old data directories under its former name, `<data_dir>.vault`. A link
-/// stays there, because the tickets in the folder name full paths.
-#[allow(clippy::disallowed_methods, reason = "the whole folder of old data gets its new name")]
-fn rename_former_quarantine(paths: &Paths, quarantine: &Path) -> std::io::Result<()> {
-    let former = paths.beside(".vault");
-    let is_folder = former.symlink_metadata().is_ok_and(|found| found.is_dir());
-    if quarantine != paths.beside(".quarantine") || !is_folder || quarantine.symlink_metadata().is_ok() {
-        return Ok(());
-    }
-    std::fs::rename(&former, quarantine)?;
-    std::os::unix::fs::symlink(quarantine, &former)
-}
-
 /// Finishes an interrupted move into the quarantine, and removes the remains of an interrupted
 /// initdb or clone.
 ///
@@ -99,7 +86,7 @@ pub async fn clean_up(paths: &Paths, quarantine: &Path, me: &NodeName) -> anyhow
     matriarch_node::jobs::upgrade::repair(paths).await?;
     let (owned, quarantine, me) = (paths.clone(), quarantine.to_owned(), me.to_string());
     let moved = run_blocking(move || {
-        rename_former_quarantine(&owned, &quarantine)?;
+        matriarch_postgres::migration::rename_former_quarantine(&owned, &quarantine)?;
         data_dir::audit::warn_if_damaged(&owned);
         data_dir::audit::complete_interrupted(&owned, &quarantine, &me).map_err(std::io::Error::other)
     })

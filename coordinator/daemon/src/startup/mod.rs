@@ -20,7 +20,7 @@ use matriarch_api::recording::{FORMAT, RecentDecisions, RecordingHeader};
 use matriarch_api::server::{RestServer, ServerInputs};
 use matriarch_api::status::NodeStatus;
 use matriarch_config::{ClusterConfig, LoadedConfig, NodeConfig};
-use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, PeerAnswer, Timeline, WatchedView, grace};
+use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, PeerAnswer, grace};
 use matriarch_fencing::test_faults;
 use matriarch_member::problems::Problems;
 use matriarch_member::settings::source::ConfigSource;
@@ -46,7 +46,7 @@ use matriarch_postgres::parameters::ParameterCatalog;
 use matriarch_postgres::{Paths, foreign_start, parameters, run_blocking};
 use matriarch_services::Services;
 use matriarch_services::quarantine::QuarantineTask;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::rest;

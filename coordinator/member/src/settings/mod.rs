@@ -7,6 +7,7 @@ pub mod sandbox;
 pub mod source;
 pub mod trial;
 
+use matriarch_config::SwitchoverOffer;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
@@ -16,8 +17,8 @@ use std::sync::Arc;
 
 use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
-    Address, BootstrapMethod, ClusterConfig, Credentials, Generations, Listen, MemberMemory, MergedSettings,
-    NodeConfig, NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode, quantity,
+    Address, BootstrapMethod, ClusterConfig, Credentials, Listen, MemberMemory, MergedSettings, NodeConfig,
+    NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode, quantity,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -42,15 +43,6 @@ pub const SWITCHOVER: &str = "matriarch.switchover";
 pub const KEYRING_REVISION: &str = "matriarch.keyring_revision";
 /// The same for the path of that file.
 pub const KEYRING_FILE: &str = "matriarch.keyring_file";
-
-/// What a cluster tells its partner during `switchover --to-cluster`.
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
-pub struct SwitchoverOffer {
-    /// The generations in which it has led. A later promotion ends the offer.
-    pub generations: Generations,
-    /// The partner may promote itself with the WAL up to here. `None`: not yet.
-    pub wal_end: Option<u64>,
-}
 
 /// All settings.
 #[derive(Debug, Clone)]

@@ -1,5 +1,6 @@
 //! Asks the servers of the partner cluster for their role, generations and members, and records what they say.
 
+use matriarch_config::SwitchoverOffer;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +9,7 @@ use matriarch_api::problem::Kind;
 use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations, StandbyCluster};
 use matriarch_core::{CHOOSE_CLUSTER, PartnerAnswer, PartnerPrimary, PartnerState};
 use matriarch_dcs::{ClusterView, Lsn, Moment, SystemId};
-use matriarch_member::settings::{
-    GENERATIONS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings, SwitchoverOffer,
-};
+use matriarch_member::settings::{GENERATIONS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings};
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, replication};
 use serde_json::Value;
@@ -318,10 +317,8 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> PartnerReply {
         }
         reply.wal_end = reply.wal_end.max(server.wal_end);
         reply.keyring_revision = reply.keyring_revision.max(server.keyring_revision);
-        // An offer counts until either cluster is promoted. A server may lag, and lack the end of the WAL.
-        let is_current = |offer: &SwitchoverOffer| {
-            offer.generations == own.generations || offer.generations.is_after(&own.generations)
-        };
+        // A server may lag, and lack the end of the WAL.
+        let is_current = |offer: &SwitchoverOffer| offer.is_current(&own.generations);
         let offers = reply.offer.take().into_iter().chain(server.offer).filter(is_current);
         reply.offer = offers.max_by_key(|offer| offer.wal_end);
         let is_replaced = reply.answer.generations.is_after(&own.generations);

@@ -47,7 +47,8 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Strin
                     Obstacle::Replaying { .. } => replayed(&last) > replayed(&first),
                     _ => matches!(obstacle, Obstacle::NoVotesYet(_)),
                 };
-                Some(Objection { cause: obstacle.to_string(), is_passing })
+                let cause = if is_passing { format!("{obstacle:#}") } else { obstacle.to_string() };
+                Some(Objection { cause, is_passing })
             }
             (None, None) => missing_slots(&context, &name, &last),
         };

@@ -237,9 +237,8 @@ async fn check_roles(
     }
     if let Some(why) = start_check::too_low_for_the_data(session, &conf.parameters).await {
         found.obstacles.push(format!(
-            "it would not start again with the settings of the cluster, where {}: write the value that the server has now \
-             into bootstrap.dcs.postgresql.parameters, and restart matriarch",
-            why.split(": first drop").next().unwrap_or(&why)
+            "it would not start again with the settings of the cluster, where {why}; or write the value that the server has now \
+             into bootstrap.dcs.postgresql.parameters, and restart matriarch"
         ));
     }
     let replication = &postgresql.roles.replication;

@@ -30,8 +30,6 @@ const REPORT_DELAY: Duration = Duration::from_millis(200);
 const MAX_PROBLEMS: usize = 12;
 /// Pause before the unique indexes are tried again while writes wait.
 const REBUILD_DELAY: Duration = Duration::from_secs(2);
-/// How the note about that begins.
-const TRIED_AGAIN: &str = "Warning: the unique indexes are tried again after an error: ";
 
 /// Does the duty of this member, and reports its result.
 pub async fn run(duty: UpgradeDuty, context: JobContext) {
@@ -130,16 +128,17 @@ async fn reindex(context: &JobContext, stale: Staleness, report: &mut UpgradeRep
     if is_holding {
         // What an earlier leader has rebuilt is about to change.
         change_record(context, |work| work.writers = Writers::NoMember).await;
-        let end = Moment::now() + UPGRADE_WORK_TIMEOUT;
+        let (end, mut last_note) = (Moment::now() + UPGRADE_WORK_TIMEOUT, String::new());
         while let Err(error) = rebuilt.constraints(&server).await {
             anyhow::ensure!(Moment::now() < end, error);
-            let text = format!("{TRIED_AGAIN}{error:#}");
+            let text = format!("Warning: the unique indexes are tried again after an error: {error:#}");
             tracing::warn!("{text}");
             change_record(context, |work| {
-                work.notes.retain(|note| !note.starts_with(TRIED_AGAIN));
+                work.notes.retain(|note| *note != last_note);
                 work.notes.push(text.clone());
             })
             .await;
+            last_note = text;
             tokio::time::sleep(REBUILD_DELAY).await;
         }
         reached("upgrade-constraints");

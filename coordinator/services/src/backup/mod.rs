@@ -30,6 +30,7 @@ mod target;
 mod tool;
 mod verify_report;
 
+use matriarch_member::problems::summary;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -435,7 +436,7 @@ async fn run_as_leader(
             return (pause, why);
         }
         let (other_pause, other) = report(&second, second.run(requested).await);
-        second.state.update(|second| second.error = other.clone().unwrap_or_default());
+        second.state.update(|second| set_error(second, other.clone()));
         (pause.min(other_pause), why.or(other.map(|why| format!("{}: {why}", IN_SECOND.trim_start()))))
     };
     let (pause, why) = tokio::select! {
@@ -447,8 +448,20 @@ async fn run_as_leader(
             (Duration::ZERO, None)
         }
     };
-    update_state(state, |state| (state.running, state.error) = (None, why.unwrap_or_default()));
+    update_state(state, |state| {
+        state.running = None;
+        set_error(state, why);
+    });
     pause
+}
+
+/// Keeps one sentence of an error, and apart from it the output of the tool.
+fn set_error(state: &mut BackupCatalog, why: Option<String>) {
+    let why = why.unwrap_or_default();
+    (state.error, state.error_output) = match summary(&why) {
+        sentence if sentence == why => (why, String::new()),
+        sentence => (format!("{sentence} (matriarchctl backup list --details prints the output)"), why),
+    };
 }
 
 /// Puts the result of a run into the list of problems. Returns the time until the next run, and the error.

@@ -24,8 +24,14 @@ use super::archiver::LONG_TIMEOUTS;
 use super::scratch::{CONF, CopyTablespace, NEWER_BACKUP, ScratchServer};
 use super::tool::SHORT_TIMEOUT;
 
-/// The start of the error text if a recovery has replayed all WAL, and has not reached its target.
-pub(super) const END_OF_ARCHIVE: &str = "the WAL in the archive ends";
+/// A recovery has replayed all WAL, and has not reached its target.
+#[derive(Debug, thiserror::Error)]
+#[error("the WAL in the archive ends in the segment {last}, or the next segment is missing ({fatal})")]
+pub(super) struct EndOfArchive {
+    last: String,
+    fatal: String,
+}
+
 /// Time limit for the server. Its callers have shorter ones.
 const MAX_RUN_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// After this time without a new segment, the operator is told.
@@ -216,7 +222,7 @@ fn tablespace_in_log(log: &str) -> Option<PathBuf> {
 }
 
 /// Says why a recovery has ended, from the log of its server.
-fn cause_in_log(log: &str) -> String {
+fn cause_in_log(log: &str) -> anyhow::Error {
     let after = |words: &str| log.lines().rev().find_map(|line| Some(line.split_once(words)?.1.trim()));
     let last = log.lines().filter_map(restored_segment).max();
     let is_refusal = |line: &&str| line.contains("the database system is");
@@ -224,16 +230,16 @@ fn cause_in_log(log: &str) -> String {
         |line: &str| Some(line.split_once("FATAL:").or(line.split_once("PANIC:"))?.1.trim().to_owned());
     let fatal = log.lines().filter(|line| !is_refusal(line)).find_map(fatal);
     let fatal = fatal.unwrap_or_else(|| matriarch_os::program::tail(log.as_bytes()));
-    match (after("ERROR:"), last) {
+    anyhow::Error::msg(match (after("ERROR:"), last) {
         (Some(tool), _) => format!("{fatal} ({})", matriarch_config::private_text::mark(tool)),
         (None, Some(last))
             if fatal.contains("recovery ended before") || fatal.contains("WAL ends before") =>
         {
-            format!("{END_OF_ARCHIVE} in the segment {last}, or the next segment is missing ({fatal})")
+            return EndOfArchive { last: last.to_owned(), fatal }.into();
         }
         (None, None) => format!(
             "the archive lacks the first WAL segment of the backup, or Postgres cannot start ({fatal})"
         ),
         (None, Some(last)) => format!("{fatal}, in the segment {last}"),
-    }
+    })
 }

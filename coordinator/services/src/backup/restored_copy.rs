@@ -369,7 +369,7 @@ impl ServedCopy {
             self.update(|copy| (copy.replay, copy.waits_for) = (replay, waits_for));
         };
         recovery::recover(&self.settings, &self.server, progress).await.map_err(|why| match &self.copy.target {
-            target if target.starts_with("point:") && why.to_string().starts_with(recovery::END_OF_ARCHIVE) => {
+            target if target.starts_with("point:") && why.is::<recovery::EndOfArchive>() => {
                 anyhow::anyhow!("the restore point {target} was not found: check its name, or name a backup from before an upgrade with --backup. The search ended because {why}")
             }
             target => why.context(format!("the copy did not reach {target}")),

@@ -38,8 +38,7 @@ pub(crate) enum RaftAction {
     Touch { lease: i64 },
     /// Ends a lease. With a generation, only if it was not renewed since then.
     Revoke { lease: i64, generation: Option<u64> },
-    /// From now on, renewals are kept in memory. A member of an older version cannot read this entry, and
-    /// ends. So it is written when all members can.
+    /// From now on, renewals are kept in memory. The first leader of a store writes it.
     RenewInMemory,
     /// Allows a new member at this address to join.
     Admit { address: String },

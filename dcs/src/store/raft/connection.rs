@@ -103,11 +103,6 @@ pub(crate) struct Hello {
     /// The site of the node or the witness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
-    /// True if the sender keeps renewals in memory ([`RaftAction::RenewInMemory`]).
-    ///
-    /// [`RaftAction::RenewInMemory`]: crate::store::raft::command::RaftAction::RenewInMemory
-    #[serde(default)]
-    pub renews_in_memory: bool,
 }
 
 trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -234,7 +229,7 @@ impl Security {
 impl Hello {
     /// Creates the greeting for a new connection.
     pub fn new(cluster: u64, member: u64, address: String) -> Self {
-        Self { cluster, member, address, name: String::new(), site: None, renews_in_memory: true }
+        Self { cluster, member, address, name: String::new(), site: None }
     }
 
     /// Adds the node's name.

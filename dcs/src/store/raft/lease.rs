@@ -125,7 +125,7 @@ impl Renewals {
             (MessageType::MsgHeartbeat | MessageType::MsgRequestVoteResponse, Some(table)) => {
                 self.merge(&table.data, now());
             }
-            // A member of an older version sends no table with its vote, so its renewals are unknown.
+            // Without a table, the renewals of the voter are unknown.
             (MessageType::MsgRequestVoteResponse, None) => self.unknown = now(),
             _ => {}
         }
@@ -203,7 +203,7 @@ mod tests {
         assert!(!new.renew(&[LEASE], at(30)));
         new.begin_leadership();
         assert!(new.renew(&[LEASE], at(30)));
-        // The vote of an older version has no table.
+        // A vote without a table.
         let kind = MessageType::MsgRequestVoteResponse as i32;
         new.read_table(&Message { msg_type: kind, ..Message::default() }, || at(35));
         assert_eq!(new.next_end(&machine, at(40)), Some(Duration::from_secs(5)));

@@ -137,11 +137,8 @@ impl RaftNode {
         new.next().map(|(member, name)| RaftAction::Name { member, name })
     }
 
-    /// Proposes to keep renewals in memory, once no member has an older version.
     fn renewal_mode_change(&self) -> Option<RaftAction> {
-        let is_capable = |id: &u64| *id == self.transport.member || self.transport.renews_in_memory(*id);
-        let is_new = !self.machine.renews_in_memory && self.machine.members.keys().all(is_capable);
-        is_new.then_some(RaftAction::RenewInMemory)
+        (!self.machine.renews_in_memory).then_some(RaftAction::RenewInMemory)
     }
 
     /// Makes a learner a voter when it has the log. First removes its old entry: the member at the

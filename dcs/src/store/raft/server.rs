@@ -108,7 +108,6 @@ async fn admit(
     if permit.is_ok() && link.them.member != 0 {
         transport.set_name(link.them.member, &link.them.name);
         transport.set_site(link.them.member, link.them.site.as_deref());
-        transport.set_renews_in_memory(link.them.member, link.them.renews_in_memory);
         transport.set_only_votes(link.them.member, transport.security().is_witness_key(&link.proved));
         transport.note_caller(&link.them);
     }

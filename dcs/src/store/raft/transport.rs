@@ -106,8 +106,6 @@ struct KnownMembers {
     removed: Mutex<BTreeSet<u64>>,
     /// Number of voters that have been silent for a minute, if this member is the Raft leader.
     silent_voters: AtomicUsize,
-    /// Members that keep renewals in memory.
-    renewing: Mutex<BTreeSet<u64>>,
     /// Witnesses that have connected with their own password.
     only_voting: Mutex<BTreeSet<u64>>,
     /// The addresses at which a witness may be: those of members without a name, and those that may join.
@@ -149,7 +147,6 @@ impl Transport {
                 faults: Mutex::default(),
                 removed: Mutex::default(),
                 silent_voters: AtomicUsize::new(0),
-                renewing: Mutex::default(),
                 only_voting: Mutex::default(),
                 witness_addresses: Mutex::default(),
                 removed_addresses: Mutex::default(),
@@ -258,20 +255,6 @@ impl Transport {
     /// The site of a member, if it has connected to this one.
     pub fn site(&self, member: u64) -> Option<String> {
         lock(&self.members.sites).get(&member).cloned()
-    }
-
-    /// Stores whether a member keeps renewals in memory. An older version does not.
-    pub fn set_renews_in_memory(&self, member: u64, renews: bool) {
-        let mut all = lock(&self.members.renewing);
-        if renews {
-            all.insert(member);
-        } else {
-            all.remove(&member);
-        }
-    }
-
-    pub fn renews_in_memory(&self, member: u64) -> bool {
-        lock(&self.members.renewing).contains(&member)
     }
 
     /// Stores whether a member has connected with the password of the witnesses.

@@ -41,6 +41,9 @@ pub enum BackupCommand {
         /// Output format
         #[arg(short, long, value_enum, default_value = "pretty")]
         format: OutputFormat,
+        /// Print only what the backup tool has said about the last failure
+        #[arg(long)]
+        details: bool,
     },
     /// Make a backup now, and wait until it is complete
     Run {
@@ -99,6 +102,11 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
     let seen = access.read_state().await?;
     let leader = select::one(&seen.member_list, access.cluster(), None, None)?;
     match verb {
+        BackupCommand::List { details: true, .. } => {
+            let BackupCatalog { error, error_output, .. } = read(access, leader).await?;
+            let text = [error_output, error].into_iter().find(|text| !text.is_empty());
+            say(text.as_deref().unwrap_or("The last job has not failed."))
+        }
         BackupCommand::List { format, .. } => {
             let state = catalog(access, leader).await?;
             list(access, &state, *format)?;

@@ -219,9 +219,11 @@ async fn wait_for_candidate(
         if candidates.iter().any(|(_, objection)| objection.is_none()) {
             return;
         }
-        // The text ends with advice for a refusal.
-        let cause = objection.cause.split("; ").next().unwrap_or_default();
-        note(format!("{} the leader keeps running and waits for {name}: {cause}", time::stamp(false)));
+        note(format!(
+            "{} the leader keeps running and waits for {name}: {}",
+            time::stamp(false),
+            objection.cause
+        ));
         tokio::time::sleep(CHECK_INTERVAL).await;
         checked = read_check(access, seen).await.unwrap_or_default();
     }

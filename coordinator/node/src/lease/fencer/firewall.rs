@@ -126,8 +126,7 @@ impl FencerClient {
         if is_active(self.firewall()) {
             return Ok(());
         }
-        let why = "matriarch.lease_firewall is required, and matriarch-fencer has not set up its rules; if it is from an \
-                   older version, kill it: another one is started";
+        let why = "matriarch.lease_firewall is required, and matriarch-fencer has not set up its rules; kill it: another one is started";
         Err(Unguarded::NoWatchdog(self.without_firewall().unwrap_or_else(|| why.to_owned())))
     }
 

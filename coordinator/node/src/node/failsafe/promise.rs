@@ -77,7 +77,7 @@ pub fn read_request(body: &Value) -> Result<PromiseRequest, &'static str> {
     };
     let number = |key: &str| ours.get(key).and_then(Value::as_u64);
     let epoch = ours.get("epoch").and_then(Value::as_i64);
-    // Earlier versions do not send the revision.
+    // A request for a vote has none.
     let revision = ours.get("revision").and_then(Value::as_i64).unwrap_or_default();
     let (Some(epoch), Some(nonce), Some(millis)) = (epoch, number("nonce"), number("millis")) else {
         return Err("matriarch must have the numbers epoch, nonce and millis");
@@ -377,9 +377,6 @@ mod tests {
         assert_eq!(ask(7, 5_000_000).await, Ok(()));
         assert_eq!(ask(9, 4000).await, Ok(()));
         assert_eq!(ask(7, 6_000_000).await, Err(PromiseRefusal::Replayed));
-        // An older version of the daemon sends no revision.
-        assert_eq!(ask(0, 3000).await, Err(PromiseRefusal::Replayed));
-        assert_eq!(ask(0, 5000).await, Ok(()));
     }
 
     fn ballot(candidate: &str, epoch: i64) -> PromiseRequest {

@@ -314,6 +314,7 @@ impl Node {
             former,
             since: self.publisher.writes.why.since,
             because,
+            plain: last.and_then(|last| last.because.in_plain_words()),
             waits: last.is_some_and(|last| last.because.progress() == MemberProgress::Waiting),
             steps: last.map(|last| last.steps.iter().map(ToString::to_string).collect()).unwrap_or_default(),
             obstacles: obstacles

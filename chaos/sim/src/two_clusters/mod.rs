@@ -4,10 +4,12 @@
 //! Beside the rules of each cluster, it checks that the cluster which was promoted last never gives way by itself, and
 //! that two primaries end within `ttl` once they can reach each other.
 
+mod switchover;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use matriarch_config::{Generations, NodeName};
+use matriarch_config::{ClusterSwitchover, Generations, NodeName};
 use matriarch_core::{ProcessState, Reason};
 use matriarch_dcs::Moment;
 
@@ -47,6 +49,8 @@ pub struct TwoClusters {
     pub promotions: u64,
     /// Number of times that a cluster has found by itself that it was replaced.
     pub returns: u64,
+    /// The switchovers between the two.
+    pub switchovers: switchover::Switchovers,
 }
 
 impl TwoClusters {
@@ -112,6 +116,7 @@ impl TwoClusters {
             records_promotions,
             promotions: 0,
             returns: 0,
+            switchovers: switchover::Switchovers::default(),
         }
     }
 
@@ -135,7 +140,8 @@ impl TwoClusters {
     fn random_event(&mut self) {
         let (side, node) = (self.roll(2), self.random.pick(&["n1", "n2", "n3"]));
         let standby = (0..2).find(|side| self.is_standby(*side));
-        match (self.roll(14), standby) {
+        match (self.roll(17), standby) {
+            (14.., Some(standby)) => self.begin_switchover(1 - standby),
             (0 | 1, _) => self.set_link(!self.is_linked),
             (2, _) => self.on_each_host(side, "kill"),
             (3, _) => self.on_each_host(side, "start"),
@@ -207,12 +213,14 @@ impl TwoClusters {
             return;
         }
         self.promotions += 1;
+        self.switchovers.end();
         let members = world.nodes.values().filter(|node| node.daemon.is_some());
         let timeline = members.filter_map(SimNode::timeline).fold(world.store.records.claimed.1, Ord::max);
         let before = Arc::clone(&world.store.settings);
         let now = format!("2027-01-01T00:00:{:02}Z", self.promotions).parse().unwrap_or_default();
         let settings = Arc::make_mut(&mut world.store.settings);
         settings.standby_cluster = None;
+        ClusterSwitchover::write(None, &mut settings.document);
         if self.records_promotions {
             settings.generations =
                 Generations::after_change(&before, settings, (timeline.0, SIDES[side]), now);
@@ -243,6 +251,7 @@ impl TwoClusters {
             self.returns += u64::from(!was_standby && self.is_standby(side));
             self.mirror(side);
             self.check();
+            self.continue_switchover(side);
         }
         self.sides.iter_mut().for_each(|world| world.now = end);
     }
@@ -253,7 +262,7 @@ impl TwoClusters {
         let (from, to) = if side == 0 { (east, west) } else { (west, east) };
         if from.store.settings.standby_cluster.is_some() {
             // It has been replaced, or an operator has demoted it. The other cluster may lack its last commits.
-            from.checks.commits.promised.clear();
+            self.switchovers.owe(side, std::mem::take(&mut from.checks.commits.promised));
         }
         let answering =
             || from.nodes.values().filter(|node| !node.outside && node.up && node.server.answers());
@@ -380,13 +389,16 @@ mod tests {
 
     #[test]
     fn the_promoted_cluster_keeps_its_commits_and_the_other_one_follows() {
-        let mut returns = 0;
+        let (mut returns, mut taken_over, mut withdrawn) = (0, 0, 0);
         // These seeds once ended without a leader, or with a standby that waited for ever.
         for seed in (0..100).chain([9103, 20088, 76495]) {
             let pair = TwoClusters::play(seed, false);
             assert_eq!(pair.violations(), [""; 0], "cargo sim --two-clusters --seed {seed}");
             returns += pair.returns;
+            (taken_over, withdrawn) =
+                (taken_over + pair.switchovers.taken_over, withdrawn + pair.switchovers.withdrawn);
         }
+        assert!(taken_over > 20 && withdrawn > 2, "{taken_over} switchovers, {withdrawn} withdrawals");
         assert!(returns > 20, "only {returns} clusters have found that they were replaced");
     }
 
