@@ -350,6 +350,7 @@ impl TwoClusters {
 
     /// Ends all faults, and does what the messages ask of an operator, once a minute.
     fn converge(&mut self) {
+        self.switchovers.is_calm = true;
         self.set_link(true);
         (0..2).for_each(|side| self.command(side, &["end-faults"]));
         for second in 1..=RECOVERY_TIMEOUT.as_secs() {

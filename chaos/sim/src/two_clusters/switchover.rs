@@ -25,6 +25,8 @@ pub struct Switchovers {
     due: [Moment; 2],
     /// The leader of each cluster with the start of its daemon, and since when it has seen the partner lack WAL.
     lacks_since: [Option<(NodeName, Moment, Option<Moment>)>; 2],
+    /// True after the last fault.
+    pub(super) is_calm: bool,
     pub taken_over: u64,
     pub withdrawn: u64,
 }
@@ -80,6 +82,7 @@ impl TwoClusters {
         let side = self.roll(2);
         let leader = self.sides[side].store.records.leader.as_ref().map(|leader| leader.name.to_string());
         match (self.roll(8), leader) {
+            _ if self.switchovers.is_calm => {}
             (0, Some(leader)) => self.command(side, &["kill", &leader]),
             (1, Some(leader)) => self.command(side, &["kill-daemon", &leader]),
             (2, _) => self.set_link(false),
