@@ -104,6 +104,9 @@ impl From<Problem> for Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)?;
-        self.help.iter().try_for_each(|heading| write!(f, " See Troubleshooting: {heading}."))
+        self.help.iter().try_for_each(|heading| {
+            let end = if heading.ends_with('?') { "" } else { "." };
+            write!(f, " See Troubleshooting: {heading}{end}")
+        })
     }
 }

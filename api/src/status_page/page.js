@@ -180,7 +180,7 @@ function parent(name, children, attributes) {
 // A sentence, or a finding with the link to its help.
 function withHelp(one) {
   if (!one.help) return [one.text ?? one];
-  return [`${one.text} See `, element("a", `${one.help}.`, { href: `${base}troubleshooting#${one.help.replace(/[^a-z]/gi, "")}` })];
+  return [`${one.text} See `, element("a", one.help.replace(/[^?]$/, "$&."), { href: `${base}troubleshooting#${one.help.replace(/[^a-z]/gi, "")}` })];
 }
 
 const items = list => list.map(one => parent("li", withHelp(one)));

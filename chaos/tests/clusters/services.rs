@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backups::{TIMEOUT, ctl, done};
@@ -68,6 +70,9 @@ async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
     let blocks = |node: &ClusterNode| ["Warming.block", "PgBouncer.block"].map(|file| node.dir.join(file));
     cluster.nodes.iter().flat_map(blocks).for_each(|file| std::fs::write(file, "").unwrap());
     let end = Moment::now() + cluster.ttl() * 2;
+    // A command that comes before the alarm does not hang either.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(ctl(cluster, &["activity"]).await.1.contains("are blocked"));
     let are_named = async || Ok((subjects(leader, "blocked_services").await?.len() == 2).then_some(()));
     cluster.explain(until(TIMEOUT, "both threads", are_named).await).unwrap();
     tokio::time::sleep(Moment::now().until(end)).await;
@@ -92,4 +97,14 @@ async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
     };
     cluster.explain(until(TIMEOUT, "the recovery of the services", has_recovered).await).unwrap();
     done(cluster, &["activity"]).await;
+}
+
+#[tokio::test]
+async fn no_service_delays_a_smart_shutdown_in_a_pause() {
+    let cluster = &Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let node = &cluster.nodes[0];
+    done(cluster, &["pause", "--wait"]).await;
+    process::signal(node.postmaster().unwrap(), Signal::TERM);
+    let has_ended = async || Ok(node.postmaster().is_none().then_some(()));
+    cluster.explain(until(Duration::from_secs(30), "the end of the server", has_ended).await).unwrap();
 }

@@ -58,7 +58,7 @@ pub enum Obstacle {
     OldCopy {
         /// A member that has that WAL, or may have it.
         member: NodeName,
-        /// Missing bytes.
+        /// Missing bytes. 0 if the end of the local WAL was not found.
         bytes: u64,
     },
     /// Another member has the same WAL position and a higher `failover_priority`.
@@ -166,6 +166,10 @@ impl fmt::Display for Obstacle {
             Self::Behind { member, bytes } => {
                 write!(f, "Wal position of {member} is ahead of my wal position ({bytes} bytes)")
             }
+            Self::OldCopy { member, bytes: 0 } => write!(
+                f,
+                "the end of its WAL was not found, so it may be damaged, and {member} may have more; start Postgres there, or name a member and accept the loss (matriarchctl failover)"
+            ),
             Self::OldCopy { member, bytes } => write!(
                 f,
                 "its disk is an old copy, such as a snapshot, or is damaged: it lacks {bytes} bytes of its own WAL, which {member} may have; start Postgres there, or name a member and accept the loss (matriarchctl failover)"

@@ -25,6 +25,11 @@ const MIN_GIVE_UP_TIME: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone, Default)]
 pub struct Problems(Arc<Mutex<BTreeMap<Topic, FailingWork>>>);
 
+/// No service can answer now.
+#[derive(Debug, thiserror::Error)]
+#[error("the services of this member are blocked: see matriarchctl list")]
+pub struct ServicesBlocked;
+
 /// One kind of failing work.
 #[derive(Debug)]
 struct FailingWork {
@@ -87,8 +92,12 @@ impl Problems {
         let (topic, Problem { kind, cause, remedy, .. }) = (problem.topic(), problem);
         let tries = matches!(kind.nature(), Nature::Repeated(_)).into();
         let is_new = self.add(topic.clone(), &cause, &remedy, tries, since);
-        if matches!(kind.nature(), Nature::Alarm(_)) && self.escalate(topic) {
-            let start = if kind == Kind::Unfit { "this member is unfit, because " } else { "" };
+        if matches!(kind.nature(), Nature::Alarm(_)) && self.escalate(topic.clone()) {
+            let start = match kind {
+                Kind::Unfit => "this member is unfit, because ".to_owned(),
+                Kind::RunService | Kind::BlockedServices => format!("cannot {}: ", topic.work()),
+                _ => String::new(),
+            };
             tracing::error!("{start}{cause}: {remedy}");
         }
         is_new
@@ -149,6 +158,23 @@ impl Problems {
     /// Returns true if this problem lasts.
     pub fn is_known(&self, topic: impl Into<Topic>) -> bool {
         self.list().contains_key(&topic.into())
+    }
+
+    /// Waits for the answer of a service.
+    ///
+    /// # Errors
+    /// As soon as the services are known to be blocked.
+    pub async fn unless_blocked<T>(&self, answer: impl Future<Output = T>) -> Result<T, ServicesBlocked> {
+        let is_blocked = async {
+            while !self.is_known(Kind::BlockedServices.of("services")) {
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = is_blocked => Err(ServicesBlocked),
+            answer = answer => Ok(answer),
+        }
     }
 
     /// Returns the problems of these kinds, also those that are not shown yet.

@@ -28,8 +28,10 @@ pub struct Snapshot {
     pub settings: Arc<Settings>,
     /// The running postmaster.
     pub postmaster: Option<Arc<Postmaster>>,
-    /// True while the loop has a session. Otherwise the services close theirs, or a smart shutdown would wait.
+    /// True while the loop has a session. Otherwise the services open none.
     pub has_session: bool,
+    /// True during a shutdown of the server. A smart one would wait for the session of the services.
+    pub is_stopping: bool,
     /// The timeline of the server, if it answers.
     pub timeline: Option<Timeline>,
     /// The REST addresses of the members that have no record now.
@@ -75,8 +77,14 @@ impl Shared {
         client: RestClient,
         problems: Problems,
     ) -> Self {
-        let snapshot =
-            Snapshot { settings, postmaster: None, has_session: false, timeline: None, missing: Vec::new() };
+        let snapshot = Snapshot {
+            settings,
+            postmaster: None,
+            has_session: false,
+            is_stopping: false,
+            timeline: None,
+            missing: Vec::new(),
+        };
         Self {
             snapshot: watch::Sender::new(snapshot),
             status: watch::Sender::new(Arc::new(status)),

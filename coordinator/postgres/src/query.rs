@@ -2,6 +2,7 @@
 //! `is_usable` tells if the session can still be used. Errors and logs never contain passwords.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use matriarch_dcs::SystemId;
@@ -43,7 +44,7 @@ impl SessionTimeouts {
 pub struct PostgresSession {
     client: Client,
     /// The task of the connection. It ends when the session is dropped.
-    _driver: JoinSet<()>,
+    driver: Mutex<JoinSet<()>>,
     deadline: Duration,
     broken: AtomicBool,
     version: u32,
@@ -73,7 +74,7 @@ impl PostgresSession {
             let version = u32::try_from(first.get::<_, i32>(0)).unwrap_or_default();
             Ok(Self {
                 client,
-                _driver: driver,
+                driver: Mutex::new(driver),
                 deadline: timeouts.deadline,
                 broken: AtomicBool::new(false),
                 version,
@@ -98,6 +99,11 @@ impl PostgresSession {
     /// Returns true if the connection works and no earlier query blocks it.
     pub fn is_usable(&self) -> bool {
         !self.client.is_closed() && !self.broken.load(Ordering::Relaxed)
+    }
+
+    /// Closes the connection for all that share the session.
+    pub fn close(&self) {
+        self.driver.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
     }
 
     /// `server_version_num`.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use matriarch_api::status::NodeStatus;
-use matriarch_dcs::{ClusterView, Dcs, Moment};
+use matriarch_dcs::{ClusterView, Dcs, Moment, PostgresState};
 use matriarch_member::context::Context;
 use matriarch_member::settings::Settings;
-use matriarch_member::shared::Shared;
+use matriarch_member::shared::{Shared, Snapshot};
 use matriarch_postgres::PostgresSession;
 use matriarch_postgres::query::SessionTimeouts;
 use tokio::sync::Mutex;
@@ -49,7 +49,7 @@ impl Background {
         Arc::clone(&self.snapshot.borrow().settings)
     }
 
-    /// Returns a session of the local server. Do not keep it, because a smart shutdown would wait for it.
+    /// Returns a session of the local server. A shutdown closes it.
     pub async fn session(&self) -> Option<Arc<PostgresSession>> {
         let (mut login, is_open) = (self.login.lock().await, self.snapshot.borrow().has_session);
         login.session.take_if(|session| !is_open || !session.is_usable());
@@ -68,8 +68,13 @@ impl Background {
         let mut snapshots = self.snapshot.subscribe();
         loop {
             self.dcs.set_timeout(self.settings().cluster.retry_timeout);
-            if !snapshots.borrow_and_update().has_session {
-                *self.login.lock().await = Login::default();
+            let Snapshot { has_session, is_stopping, .. } = *snapshots.borrow_and_update();
+            if !has_session {
+                let session = std::mem::take(&mut *self.login.lock().await).session;
+                // A pass may still have it.
+                if let Some(session) = session.filter(|_| is_stopping) {
+                    session.close();
+                }
             }
             // The sender is in `self`.
             let _ = snapshots.changed().await;
@@ -109,7 +114,7 @@ impl Background {
         let status = self.status();
         status.lease.is_some()
             && status.postgres.writable
-            && status.postgres.state == matriarch_dcs::PostgresState::Running
+            && status.postgres.state == PostgresState::Running
             && status.postgres.untested.is_empty()
             && !status.settings.pause
             && !self.settings().holds_writes

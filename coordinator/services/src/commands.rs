@@ -1,6 +1,7 @@
 //! Answers the REST commands that no decision about the primary depends on.
 
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
+use matriarch_member::service::ServiceName;
 use matriarch_member::shared::Mailbox;
 use tokio::task::JoinSet;
 
@@ -15,17 +16,18 @@ pub async fn serve(background: Background, warmer: Warmer, quarantine: Mailbox<Q
     let mut running = JoinSet::new();
     loop {
         let (own, warmer) = (background.clone(), warmer.clone());
+        let problems = background.problems.clone();
         tokio::select! {
-                    pending = background.commands.take() => {
-        let PendingCommand { command, answer } = pending;
-                        running.spawn(async move { drop(answer.send(perform(own, warmer, command).await)) });
-                    }
-                    task = quarantine.take() => {
-         running.spawn(async move { task.perform(&own.context().await).await });
+            PendingCommand { command, answer } = background.commands.take() => if !answer.is_closed() {
+                let work = async move { drop(answer.send(perform(own, warmer, command).await)) };
+                running.spawn(ServiceName::Commands.pass(problems, work));
+            },
+            task = quarantine.take() => {
+                let work = async move { task.perform(&own.context().await).await };
+                running.spawn(ServiceName::Commands.pass(problems, work));
+            }
+            Some(_) = running.join_next() => {}
         }
-                    // After a panic, the client gets an error.
-                    Some(_) = running.join_next() => {}
-                }
     }
 }
 

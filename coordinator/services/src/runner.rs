@@ -19,7 +19,9 @@ use crate::background::Background;
 /// The shortest and the longest pause after a pass with a problem.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
 /// A thread that takes no work for this time is blocked.
-const BLOCK_TIME: Duration = Duration::from_secs(5);
+const BLOCK_TIME: Duration = Duration::from_secs(10);
+/// How often that is tried.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the daemon waits at its end for the services to end their programs.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -140,13 +142,13 @@ impl Runner {
             let mut probe = self.runtime.spawn(async {});
             if tokio::time::timeout(BLOCK_TIME, &mut probe).await.is_err() {
                 let cause = format!("the service \"{}\" blocks it", *self.last.borrow());
-                let remedy = "check the disks; if it lasts, run matriarchctl handover and report this bug";
+                let remedy = "check the disks; if it lasts, run matriarchctl handover CLUSTER MEMBER and report this bug";
                 problems.report(topic.clone().because(cause, remedy));
                 self.background.refresh.notify_one();
                 drop(probe.await);
                 problems.clear(topic.clone());
             }
-            tokio::time::sleep(BLOCK_TIME / 2).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 

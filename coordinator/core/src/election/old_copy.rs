@@ -43,7 +43,10 @@ pub fn compare(seen: &Observation, view: &ClusterView, since: Moment) -> WalComp
         (!answer.primary && answer.timeline == Some(own) && theirs > end).then(|| (name.clone(), theirs))
     });
     let published = published_by(view, &seen.me.name).filter(|wal| wal.timeline == own && wal.lsn > end);
-    let missing = ahead.or_else(|| published.and_then(|wal| Some((unknown_member(seen, view)?, wal.lsn))));
+    // The last commits may not be published yet.
+    let may_be_cut = !is_exact && has_crashed(seen) && candidate::sync_record(seen, view).is_some();
+    let expected = published.map(|wal| wal.lsn).or(may_be_cut.then_some(end));
+    let missing = ahead.or_else(|| expected.and_then(|lsn| Some((unknown_member(seen, view)?, lsn))));
     let waited = seen.now.since(since);
     match missing {
         Some((member, _)) if !is_exact && waited < READ_TIMEOUT => WalComparison::Waiting(member),
@@ -86,6 +89,11 @@ fn own_end(seen: &Observation, view: &ClusterView) -> Option<(Lsn, bool)> {
         }
         _ => None,
     }
+}
+
+fn has_crashed(seen: &Observation) -> bool {
+    seen.postgres.running.is_none()
+        && matches!(&seen.storage.data, DataDirState::Present(control) if control.state == ControlState::InProduction)
 }
 
 /// Returns a member that may have any WAL: it does not answer, or its server does not run. If there is none,

@@ -20,7 +20,7 @@ use crate::postgres::{ControlData, ControlState, DataDirState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down::give_up;
-use crate::sync::primary;
+use crate::sync::{candidate, primary};
 use crate::task::Task;
 
 /// How long a failover takes without the replay of WAL: 0.4 s on an idle server, and 1 s on a busy one.
@@ -166,12 +166,31 @@ pub fn compare_before_restart(seen: &Observation, memory: &Memory) -> Option<Dec
             return Some(give_up(seen, memory.clone(), because));
         }
         WalComparison::Waiting(member) => member,
-        WalComparison::Complete => unasked.first()?.clone(),
+        WalComparison::Complete => match awaited_witness(seen, &view, control) {
+            Some(member) if seen.now < since + LAST_WAL_TIMEOUT => {
+                let step = peers::ask_again(seen, POLL_INTERVAL);
+                let decision = Decision::act(seen, memory.clone(), Reason::CompareWal(member), step);
+                return Some(decision.wake_by(seen.now + POLL_INTERVAL));
+            }
+            _ => unasked.first()?.clone(),
+        },
     };
     (seen.now < until).then(|| {
         Decision::act(seen, memory.clone(), Reason::CompareWal(member), peers::ask(seen, unasked))
             .wake_by(until)
     })
+}
+
+/// Returns a synchronous standby if none has answered since the crash. Damage in the last WAL can look like its end,
+/// and only they can tell. Without one of them, no commit could be confirmed anyway.
+fn awaited_witness(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<NodeName> {
+    let record =
+        candidate::sync_record(seen, view).filter(|_| control.state == ControlState::InProduction)?;
+    let mut standbys = view.members.iter().filter(|(name, member)| {
+        **name != seen.me.name && member.api_url.is_some() && candidate::is_in_record(record, name.as_str())
+    });
+    let has_witness = standbys.clone().any(|(name, _)| peers::answered_recently(seen, name));
+    standbys.next().filter(|_| !has_witness).map(|(name, _)| name.clone())
 }
 
 /// True for the reasons that [`fail_over`] gives. None of its steps needs the data directory for itself.

@@ -220,6 +220,11 @@ fn handle_divergence(
     }
     let because = Reason::Diverged { fork, timeline: control.wal_end_timeline() };
     if !history.settled {
+        // A standby leader never writes a checkpoint, so the partner's primary must be the source.
+        if crate::partner::followed_primary(seen).is_some_and(|primary| primary.timeline == history.timeline)
+        {
+            memory.partner.fork = Some(fork);
+        }
         return read_leader_history(seen, memory, leader, Reason::WaitForLeaderCheckpoint(leader.clone()));
     }
     // A rewind would destroy the restored data. After an undo, no other copy of them exists.

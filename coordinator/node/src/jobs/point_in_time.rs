@@ -231,8 +231,10 @@ async fn archive_last(context: &JobContext) -> anyhow::Result<PastRestore> {
 /// Waits for the end of the copy's server, and moves the copy into the quarantine.
 async fn quarantine_copy(context: &JobContext) -> anyhow::Result<PathBuf> {
     let mut released = context.released_copy.clone().context("the server of the copy is still running")?;
-    let waited = tokio::time::timeout(STOP_TIMEOUT, released.wait_for(Option::is_some)).await;
-    let copy = waited.context("the server of the copy did not stop")?.ok().and_then(|copy| copy.clone());
+    let waited =
+        tokio::time::timeout(STOP_TIMEOUT, async { released.wait_for(Option::is_some).await.ok()?.clone() });
+    let waited = context.problems.unless_blocked(waited).await?;
+    let copy = waited.context("the server of the copy did not stop")?;
     let gone = "the copy is gone, for example after a restart of the daemon: run restore --to again";
     let copy = copy.context(gone)?.map_err(anyhow::Error::msg)?;
     let settings = &context.settings;

@@ -76,6 +76,15 @@ pub struct LocalPostgres {
     pub pages: PageVerifier,
 }
 
+/// What has ended a wait for the local server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalChange {
+    /// Its postmaster has.
+    Exited,
+    /// Something about it was found out, and is noted.
+    Noted,
+}
+
 impl LocalPostgres {
     /// Starts with nothing known about the server. `is_new` is true if a server runs that matriarch
     /// does not manage yet.
@@ -108,6 +117,20 @@ impl LocalPostgres {
             fitness: FitnessReader::default(),
             pages: PageVerifier::new(paths),
         }
+    }
+
+    /// Waits for news about the server or its files.
+    pub async fn changed(&mut self) -> LocalChange {
+        tokio::select! {
+            () = self.instance.exited() => return LocalChange::Exited,
+            end = self.wal_end.read() => self.instance.note_wal_end(end),
+            () = self.fitness.changed() => {}
+            () = self.pages.changed() => {}
+            () = self.takeover.next() => {}
+            () = self.deletion_watch.deleted() => self.instance.invalidate(),
+            read = self.history_reader.next() => self.leader_history = read.or(self.leader_history.take()),
+        }
+        LocalChange::Noted
     }
 
     /// Returns the timeline to which this standby cannot go on without a restart.

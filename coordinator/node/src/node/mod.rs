@@ -62,7 +62,7 @@ use crate::node::decisions::Decisions;
 use crate::node::failsafe::{Failsafe, Promises};
 use crate::node::keyring::KeyringWorker;
 use crate::node::leader_silence::LeaderContact;
-use crate::node::local_postgres::LocalPostgres;
+use crate::node::local_postgres::{LocalChange, LocalPostgres};
 use crate::node::peers::Peers;
 use crate::node::publish::Publisher;
 use crate::node::requests::Requests;
@@ -109,6 +109,17 @@ pub struct MemberConnections {
     pub(crate) leader_port: LeaderPort,
     cut_off: CutOffWatch,
     partner: partner::Partner,
+}
+
+impl MemberConnections {
+    /// Returns after an answer of a member or of the partner cluster, or when the leader's host has become silent.
+    async fn changed(&mut self) {
+        tokio::select! {
+            () = self.peers.next() => {}
+            () = self.partner.next() => {}
+            () = self.leader_contact.changed() => {}
+        }
+    }
 }
 
 /// The operator's commands that run when the server changes.
@@ -301,33 +312,15 @@ impl Node {
             Some(_) = self.guards.join_next() => self.task_ended("a task that guards the primary").await,
             why = self.store.connection.ended() => self.embedded_store_ended(&why).await,
             () = self.publisher.writes.written() => {}
-            () = self.postgres.instance.exited() => {
-                let expected = self.jobs.expects_end();
-                if !expected {
-                    tracing::error!("the postmaster exited unexpectedly");
-                    // In a pause nothing starts it again, so clients must not wait.
-                    if !self.config.settings.cluster.pause {
-                        self.shared.pgbouncers.note_crash();
-                    }
-                    self.note_failed_recovery().await;
-                }
-                self.postgres.instance.note_end(expected);
-                self.publish_server_end();
-            }
-            end = self.postgres.wal_end.read() => self.postgres.instance.note_wal_end(end),
-            () = self.postgres.fitness.changed() => {}
-            () = self.postgres.pages.changed() => {}
-            () = self.postgres.takeover.next() => {}
-            () = self.postgres.deletion_watch.deleted() => self.postgres.instance.invalidate(),
+            change = self.postgres.changed() => if change == LocalChange::Exited {
+                self.note_exit().await;
+            },
             (id, result) = self.requests.reinit_checks.next() => self.requests.set_reinit_check(id, result),
             done = self.jobs.next() => self.finish_job(done),
-            () = self.members.peers.next() => {}
-            () = self.members.partner.next() => {}
-            () = self.members.leader_contact.changed() => {}
+            () = self.members.changed() => {}
             () = self.failsafe.next() => {}
             () = self.hooks.smoke_test.ended() => {}
             done = self.keyring.next() => self.finish_keyring_work(done),
-            read = self.postgres.history_reader.next() => self.postgres.leader_history = read.or(self.postgres.leader_history.take()),
             Some(command) = self.requests.inbox.recv() => self.handle_command(command).await,
             signal = self.requests.signals.recv() => match signal {
                 // Errors are logged there.
@@ -337,6 +330,20 @@ impl Node {
             () = self.wakeup.refresh.notified() => {}
             () = self.wakeup.timer.at(wake) => self.wakeup.idle = Moment::now() < self.wakeup.at,
         }
+    }
+
+    async fn note_exit(&mut self) {
+        let expected = self.jobs.expects_end();
+        if !expected {
+            tracing::error!("the postmaster exited unexpectedly");
+            // In a pause nothing starts it again, so clients must not wait.
+            if !self.config.settings.cluster.pause {
+                self.shared.pgbouncers.note_crash();
+            }
+            self.note_failed_recovery().await;
+        }
+        self.postgres.instance.note_end(expected);
+        self.publish_server_end();
     }
 
     /// Applies the cluster settings from the store. If the document is invalid, the last valid one

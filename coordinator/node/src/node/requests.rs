@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
-use matriarch_api::problem::Kind;
 use matriarch_config::{NodeName, SynchronousMode};
 use matriarch_core::{DetachRequest, OperatorRequest, ReinitCheck, RequestedAction, Task};
 use matriarch_dcs::Moment;
@@ -82,16 +81,26 @@ impl Node {
             RestCommand::Verify { begins } => self.verify_pages(begins),
             RestCommand::LeaveRunning => self.leave_running().await,
             // The services get the rest from here, so they have the settings of each cycle that came before it.
-            _ if self.problems.is_known(Kind::BlockedServices.of("services")) => {
-                CommandReply::text(503, "the services of this member are blocked: see matriarchctl list")
-            }
-            RestCommand::Backup(request) => {
-                return self.shared.backups.post(BackupOrder::Request(request, answer));
-            }
-            command => return self.shared.commands.post(PendingCommand { command, answer }),
+            command => return self.pass_to_services(command, answer),
         };
         // The client may have closed the connection.
         let _ = answer.send(reply);
+    }
+
+    /// A command that is refused because the services are blocked does not begin later.
+    fn pass_to_services(&mut self, command: RestCommand, client: oneshot::Sender<CommandReply>) {
+        let (problems, (answer, reply)) = (self.problems.clone(), oneshot::channel());
+        match command {
+            RestCommand::Backup(request) => self.shared.backups.post(BackupOrder::Request(request, answer)),
+            command => self.shared.commands.post(PendingCommand { command, answer }),
+        }
+        self.requests.answer_later(client, async move {
+            match problems.unless_blocked(reply).await {
+                Ok(Ok(reply)) => reply,
+                Ok(Err(_)) => CommandReply::text(503, "the service has not answered: see matriarchctl list"),
+                Err(blocked) => CommandReply::text(503, blocked.to_string()),
+            }
+        });
     }
 
     /// Exits for the next daemon, unless that could not start. The fencer would then kill a primary.

@@ -66,6 +66,7 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 /// Time until the next try after work has failed. A failed backup costs much, so it is repeated less often.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 const NO_COPY: &str = "there is no restored copy: run matriarchctl restore --to TIME";
+const PANICKED: &str = "the work has panicked: report this bug with the daemon's log";
 
 /// The state of the backups, as the REST API shows it. Clones share one state.
 type SharedBackups = watch::Sender<Arc<BackupCatalog>>;
@@ -296,9 +297,19 @@ impl BackupWorker {
             tokio::select! {
                 Ok(()) = self.changes.changed() => return false,
                 Some(ended) = self.working.join_next() => {
+                    if matches!(ended, Ok(None)) {
+                        update_state(&self.state, |state| (state.running, state.error) = (None, PANICKED.to_owned()));
+                    }
                     let pause = ended.ok().flatten().unwrap_or(SCHEDULE_INTERVAL);
                     self.due = self.due.min(Moment::now() + pause);
                 }
+                Some(ended) = self.copy.join_next() => if ended.is_err() {
+                    update_state(&self.state, |state| {
+                        if let Some(copy) = &mut state.copy {
+                            (copy.socket, copy.is_left, copy.problem) = (None, true, PANICKED.to_owned());
+                        }
+                    });
+                },
                 () = tokio::time::sleep(Moment::now().until(self.due)), if self.working.is_empty() => return true,
             }
         }

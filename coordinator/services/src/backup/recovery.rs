@@ -12,9 +12,6 @@ use matriarch_os::confinement::{
     Reach, {self},
 };
 use matriarch_os::program::{CommandError, Output, Program};
-use matriarch_postgres::process::{
-    FoundProcesses, {self},
-};
 use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::{controldata, files, run_blocking, waldump};
 use rustix::process::Signal;
@@ -93,7 +90,7 @@ pub(super) async fn recover(
     let session = PostgresSession::open(&server.address, LONG_TIMEOUTS).await?;
     let reached = session.simple("SELECT pg_last_xact_replay_timestamp()").await?;
     drop(session);
-    if let FoundProcesses::Running(postmaster) = process::find(&server.paths)? {
+    if let Some(postmaster) = server.postmaster().await? {
         postmaster.signal(Signal::INT)?;
     }
     // Its shutdown checkpoint writes what the recovery has changed.

@@ -4,6 +4,7 @@
 //! The copy runs on the host of the primary, as the same user, and its WAL has the primary's paths. So
 //! all its programs run in a sandbox.
 
+use matriarch_postgres::Postmaster;
 use std::fs::{DirBuilder, Metadata};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -381,9 +382,16 @@ impl ScratchServer {
         late.iter().fold(program, |program, one| program.mounting(one.directory.clone(), one.place.clone()))
     }
 
+    pub(super) async fn postmaster(&self) -> anyhow::Result<Option<Postmaster>> {
+        let paths = self.paths.clone();
+        let find = move || Ok(process::find(&paths));
+        let FoundProcesses::Running(postmaster) = run_blocking(find).await?? else { return Ok(None) };
+        Ok(Some(postmaster))
+    }
+
     /// Stops the server.
     pub(super) async fn stop(&self) -> anyhow::Result<()> {
-        if let FoundProcesses::Running(postmaster) = process::find(&self.paths)? {
+        if let Some(postmaster) = self.postmaster().await? {
             // A regular stop leaves no shared memory.
             postmaster.signal(Signal::INT)?;
             let _ = tokio::time::timeout(STOP_TIMEOUT, postmaster.exited()).await;

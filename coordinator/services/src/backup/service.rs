@@ -36,6 +36,7 @@ fn publish(worker: &BackupWorker, background: &Background) {
 
 async fn obey(worker: &mut BackupWorker, background: &Background, order: BackupOrder) {
     match order {
+        BackupOrder::Request(_, answer) if answer.is_closed() => {}
         BackupOrder::Request(request, answer) => {
             let reply = answer_request(worker, background, request).await;
             // The client asks for the state next, and must not get that from before its request.

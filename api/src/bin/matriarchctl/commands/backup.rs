@@ -407,7 +407,10 @@ async fn run(
                     });
                 }
                 None if state.error.is_empty() && state.read_at.is_none() => {
-                    bail!("the job was aborted because {} has stopped its primary: try again", leader.name)
+                    bail!(
+                        "the job was aborted, because {} has stopped its primary or its backup service: try again",
+                        leader.name
+                    )
                 }
                 None if state.error.is_empty() => return Ok(state),
                 None if state.damage().as_ref() == Some(&state.error) => {

@@ -92,6 +92,7 @@ impl Node {
             settings: self.config.settings.clone(),
             postmaster: instance.postmaster(),
             has_session: instance.session().is_some(),
+            is_stopping: instance.is_stopping(),
             timeline: instance.last_status().map(|(_, server)| server.timeline),
             missing: status.why.missing.iter().chain(&status.why.former).filter_map(address).collect(),
         };
