@@ -1126,7 +1126,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__backup__subcmd__list)
-            opts="-f -h --format --help"
+            opts="-f -h --format --details --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -382,6 +382,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __
 tsv\t'Tab-separated values, with a line of column names'
 json\t'A JSON array of objects'
 yaml\t'A YAML list of mappings'"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from list" -l details -d 'Print only what the backup tool has said about the last failure'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from list" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand backup; and __fish_seen_subcommand_from run" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"

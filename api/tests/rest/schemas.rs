@@ -112,6 +112,7 @@ fn full(mut status: NodeStatus) -> NodeStatus {
         *replayed_at = Some((text(), 1.0));
     }
     status.why.obstacles = [(name("node1"), None), (name("node2"), Some(text()))].into();
+    status.why.refusal = Some(matriarch_api::status::Refusal { revision: 1, cause: text() });
     changed(status, |s| {
         (s.settings.pause, s.settings.site) = (true, Some(text()));
         s.replication.sync_standby = true;
@@ -185,6 +186,7 @@ fn the_schemas_are_those_of_the_documents() {
     };
     let backups = BackupCatalog {
         backups: vec![backup],
+        error_output: "x".to_owned(),
         source: Some(BackupSource { member: "n1".to_owned(), why_leader: Some("x".to_owned()) }),
         running: Some(RunningBackupWork { what: "full".to_owned(), since: 1, percent: Some(0.5) }),
         verified: Some(BackupVerification { at: 1, problems: vec!["x".to_owned()], gaps: Vec::new() }),

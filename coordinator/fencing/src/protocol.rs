@@ -519,8 +519,8 @@ mod tests {
             FencerReport::decode(&FencerReport { remote, ..report }.encode()),
             Some(FencerReport { remote, ..report })
         );
-        let earlier = report.encode();
-        assert_eq!(FencerReport::decode(&earlier[..earlier.len() - 72]), Some(report));
+        let whole = report.encode();
+        assert_eq!(FencerReport::decode(&whole[..whole.len() - 72]), None);
     }
 
     #[test]

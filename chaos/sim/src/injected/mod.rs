@@ -349,7 +349,7 @@ pub const PLANTED: [(InjectedBug, &str, &str); 91] = [
     (
         InjectedBug::AdmitsAtOnce,
         "set synchronous_mode=on\nset synchronous_mode_strict=true\nwait 10s\ncut n1 n2\ncut n1 n3\nwrite n1 100\n\
-         kill-postmaster n1\nwait 5s\nkill n1\nheal\nwait 60s",
+         kill-postmaster n1\nwait 20s\nkill n1\nheal\nwait 60s",
         "lacks a commit",
     ),
     (

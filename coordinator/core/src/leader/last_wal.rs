@@ -182,7 +182,7 @@ pub fn compare_before_restart(seen: &Observation, memory: &Memory) -> Option<Dec
 }
 
 /// Returns a synchronous standby if none has answered since the crash. Damage in the last WAL can look like its end,
-/// and only they can tell. Without one of them, no commit could be confirmed anyway.
+/// and only they can tell.
 fn awaited_witness(seen: &Observation, view: &ClusterView, control: &ControlData) -> Option<NodeName> {
     let record =
         candidate::sync_record(seen, view).filter(|_| control.state == ControlState::InProduction)?;

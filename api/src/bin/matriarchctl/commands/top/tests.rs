@@ -1,5 +1,6 @@
 //! Draws the view into a buffer, without a terminal.
 
+use matriarch_api::problem::Kind;
 use std::time::Duration;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -84,7 +85,8 @@ fn reasons_slots_and_a_second_primary_are_shown() {
     let writes =
         |name: &str| MemberReport { name: name.to_owned(), writable: true, ..MemberReport::default() };
     let leader = MemberReport { slots: [("shop".to_owned(), 3 << 20)].into(), ..writes("n1") };
-    let second = MemberReport { warnings: vec!["A warning.".to_owned()], ..writes("n3") };
+    let second =
+        MemberReport { problems: vec![Kind::Disk.of("n3").because("A warning", "")], ..writes("n3") };
     read.member_list.add_answers(vec![leader, second], Vec::new());
     let shown = screen(&mut view(read), (120, 30), 0);
     for part in
@@ -138,7 +140,10 @@ fn a_silent_member_and_the_age_of_the_state_are_told() {
 fn a_leader_that_is_gone_is_told_first() {
     let mut silent = picture();
     silent.member_list.silent.push("n1".to_owned());
-    assert!(screen(&mut view(silent), (80, 24), 0).contains("n1 is the leader, but it does not answer."));
+    assert!(
+        screen(&mut view(silent), (80, 24), 0)
+            .contains("n1 is the leader, but it does not answer: if its host is gone")
+    );
     let mut none = picture();
     none.member_list.members.remove(0);
     let mut top = view(none);
