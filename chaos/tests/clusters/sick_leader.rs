@@ -654,13 +654,17 @@ async fn a_switchover_that_is_stuck_is_abandoned() {
         _ = leader.send("POST", "/switchover", &request).await;
         cluster.wait_log(leader, why, TIMEOUT).await.unwrap();
         process::signal(stuck.parse().unwrap(), Signal::CONT);
-        assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
+        cluster.wait_healthy(TIMEOUT).await.unwrap()
     };
     let receiver = standbys[0].cell("select pid from pg_stat_wal_receiver").await.unwrap();
-    is_abandoned(receiver, "no candidate has the last checkpoint").await;
+    assert_eq!(is_abandoned(receiver, "no candidate has the last checkpoint").await.name, leader.name);
     let worker = "select pid from pg_stat_activity where backend_type = 'logical replication launcher'";
-    is_abandoned(leader.cell(worker).await.unwrap(), "Postgres did not shut down cleanly").await;
-    cluster.explain(cluster.switch_over(leader, &request).await).unwrap();
+    let next = is_abandoned(leader.cell(worker).await.unwrap(), "Postgres did not shut down cleanly").await;
+    // A crash recovery of more than 2 s gives way to a standby that is complete.
+    let has_given_way = leader.whole_log().contains(&format!("{} has all of its WAL", next.name));
+    assert!(next.name == leader.name || has_given_way, "{}", cluster.report());
+    let request = json!({"leader": next.name, "candidate": cluster.others(next)[0].name});
+    cluster.explain(cluster.switch_over(next, &request).await).unwrap();
 }
 
 #[tokio::test]
