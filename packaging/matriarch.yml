@@ -29,6 +29,12 @@ bootstrap:
       use_pg_rewind: true
       parameters:
         password_encryption: scram-sha-256
+      # Who may log in, on all members. After matriarchctl tls on, write hostssl for host.
+      pg_hba:
+      - local all postgres peer
+      - local all all scram-sha-256
+      - host all all all scram-sha-256
+      - host replication replicator all scram-sha-256
   initdb:
   - data-checksums
   - encoding: UTF8
@@ -47,8 +53,3 @@ postgresql:
     replication:
       username: replicator
       password: '#FIXME'
-  pg_hba:
-  - local all postgres peer
-  - local all all scram-sha-256
-  - host all all all scram-sha-256
-  - host replication replicator all scram-sha-256

@@ -44,7 +44,9 @@ pub(crate) async fn read(
     match length {
         None => return refuse(400),
         Some(0) if optional => return Ok(Map::new()),
-        Some(length) if length > LIMIT => return refuse(413),
+        Some(length) if length > LIMIT => {
+            return Err(CommandReply::text(413, "the body is larger than the limit of 1 MB"));
+        }
         Some(_) => {}
     }
     let wanted = route.hint;

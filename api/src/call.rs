@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::change::log::Author;
 use crate::command::{CommandReply, RestCommand};
 use crate::identity::CallerIdentity;
 use crate::json_format::spaced;
@@ -138,7 +139,7 @@ impl<Q: RequestType, A: AnswerType + 'static> AnyCall for RestCall<Q, A> {
                 return handler(context, request).map(|answer| answer.0).boxed();
             }
         };
-        ask_node(context.node, command)
+        ask_node(context, command)
     }
 
     fn request_schema(&self, generator: &mut SchemaGenerator) -> Option<Schema> {
@@ -151,10 +152,33 @@ impl<Q: RequestType, A: AnswerType + 'static> AnyCall for RestCall<Q, A> {
 }
 
 fn ask_node(
-    node: Arc<ApiState>,
+    context: CallContext,
     command: Result<RestCommand, CommandReply>,
 ) -> BoxFuture<'static, HttpResponse> {
-    Box::pin(async move { node.send_command(command).await.into_response() })
+    let name = context.node.status.borrow().name.clone();
+    let by = command.as_ref().ok().and_then(|it| it.summary(name.as_str())).map(|it| context.author(&it));
+    let mut call = RecordedCall { by, node: context.node };
+    Box::pin(async move {
+        let reply = call.node.send_command(command).await;
+        // After an error of the server, the command may have run in part.
+        call.by.take_if(|_| (400..500).contains(&reply.code));
+        call.by.iter_mut().filter(|_| reply.code >= 500).for_each(|by| by.command.push_str(" (failed)"));
+        reply.into_response()
+    })
+}
+
+/// Gives a command to the list of changes when it is dropped, so also if its client has gone.
+struct RecordedCall {
+    by: Option<Author>,
+    node: Arc<ApiState>,
+}
+
+impl Drop for RecordedCall {
+    fn drop(&mut self) {
+        if let Some((by, record)) = self.by.take().zip(self.node.record_call.get()) {
+            record(by);
+        }
+    }
 }
 
 /// What a handler knows of a request, beside its body.
@@ -182,6 +206,21 @@ impl CallContext {
                 "{what} needs more than the role operate: ask a user of matriarch.users with the role approve"
             ),
         ))
+    }
+
+    /// Returns who asks for this command. Only a user of `matriarch.users` is verified. Others say who they are in
+    /// the header `From`.
+    pub(crate) fn author(&self, command: &str) -> Author {
+        let short =
+            |text: &str| text.chars().filter(|letter| !letter.is_control()).take(200).collect::<String>();
+        let claimed = self.head.headers.get(http::header::FROM).and_then(|from| from.to_str().ok());
+        let name = self.caller().name.unwrap_or_else(|| {
+            claimed.map_or_else(
+                || "the shared login".to_owned(),
+                |name| format!("{} (shared login)", short(name)),
+            )
+        });
+        Author { user: format!("{name} at {}", self.address()), command: short(command) }
     }
 
     /// Returns the address of the client, for the log.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, FROM, HOST, HeaderName, HeaderValue, USER_AGENT};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Request, Uri};
@@ -49,6 +49,8 @@ pub struct ClientSettings {
     pub login_use: LoginUse,
     /// TLS.
     pub tls: ClientFiles,
+    /// The person who makes the calls, for the list of changes.
+    pub user: Option<String>,
 }
 
 /// Who gets the password of a client.
@@ -79,6 +81,7 @@ impl ClientSettings {
             authentication: login.map(|login| (login.username, login.password)),
             login_use: LoginUse::OnlyPatroni,
             tls: ClientFiles::from(ctl),
+            user: None,
         }
     }
 }
@@ -167,6 +170,7 @@ struct ClientPool {
     tls: Arc<ClientConfig>,
     authorization: Option<HeaderValue>,
     login_use: LoginUse,
+    user: Option<HeaderValue>,
     idle: Mutex<BTreeMap<String, Vec<HttpConnection>>>,
 }
 
@@ -317,7 +321,8 @@ impl ClientPool {
             Some(value)
         });
         let tls = Arc::new(tls::client(&settings.tls)?);
-        Ok(Arc::new(Self { tls, authorization, login_use: settings.login_use, idle: Mutex::default() }))
+        let user = settings.user.as_ref().and_then(|user| HeaderValue::from_str(user).ok());
+        Ok(Arc::new(Self { tls, authorization, user, login_use: settings.login_use, idle: Mutex::default() }))
     }
 
     /// Fetches a challenge, and sends the call with its signature. A success must be signed too if the call is one
@@ -355,7 +360,10 @@ impl ClientPool {
         signature: Option<&HeaderValue>,
     ) -> Result<RestResponse, CallError> {
         let mut head = call.head()?;
-        for (name, value) in [(AUTHORIZATION, login), (HeaderName::from_static(SIGNATURE), signature)] {
+        let user = self.user.as_ref().filter(|_| call.method != Method::GET);
+        for (name, value) in
+            [(AUTHORIZATION, login), (HeaderName::from_static(SIGNATURE), signature), (FROM, user)]
+        {
             head.headers.extend(value.map(|value| (name, value.clone())));
         }
         let request = || Request::from_parts(head.clone(), Full::new(call.body.clone().unwrap_or_default()));

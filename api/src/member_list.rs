@@ -226,7 +226,7 @@ impl MemberList {
 
     /// Adds what the members have answered. Those that are gone get a row.
     pub fn add_answers(&mut self, reports: Vec<MemberReport>, silent: Vec<String>) {
-        self.problems.extend(overview::proxy_problems(&reports));
+        self.problems.extend(overview::differences_between(&reports));
         (self.reports, self.silent) = (reports, silent);
         let leader = self.leader().and_then(|leader| self.report(&leader.name));
         // A member knows their names, and the store only those of their slots.

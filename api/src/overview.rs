@@ -19,7 +19,7 @@ use crate::client::RestClient;
 use crate::documents::ClusterDocument;
 use crate::lenient::NumberOrText;
 use crate::member_list::MemberList;
-use crate::problem::{Finding, Kind, Problem, member_problems};
+use crate::problem::{Finding, Kind, Problem, Topic, member_problems};
 use crate::sites::{SiteLayout, SiteReport};
 use crate::statistics::{self, Sample};
 use crate::status::{NodeStatus, Retrying};
@@ -131,6 +131,8 @@ pub struct MemberReport {
     pub haproxies: Option<Vec<String>>,
     /// The addresses of those that are PgBouncer; null if it does not say.
     pub pgbouncers: Option<Vec<String>>,
+    /// A text that is the same on members with the same access rules; null if they are not known.
+    pub access_rules: Option<String>,
     /// The names of the standbys that stream from it.
     pub standbys: Vec<String>,
     /// The versions of PostgreSQL and matriarch, for people.
@@ -190,6 +192,7 @@ impl MemberReport {
             proxies: proxies.collect(),
             haproxies: Some(haproxies),
             pgbouncers: Some(pgbouncers),
+            access_rules: status.postgres.access_rules.clone(),
             standbys: server
                 .iter()
                 .flat_map(|server| &server.senders)
@@ -208,9 +211,10 @@ impl MemberReport {
     }
 }
 
-/// Returns a problem for each proxy that knows only some members. Its clients are cut off if another one leads.
+/// Returns the differences that cut clients off if another member leads: access rules, and proxies that know only some
+/// members.
 #[must_use]
-pub fn proxy_problems(reports: &[MemberReport]) -> Vec<Problem> {
+pub fn differences_between(reports: &[MemberReport]) -> Vec<Problem> {
     let haproxies = lacking(reports, |report| report.haproxies.as_ref()).map(|(name, proxy)| {
         Kind::HaproxyMissesMember.of(proxy).because(
             format!("HAProxy at {proxy} cannot reach {name}"),
@@ -223,7 +227,23 @@ pub fn proxy_problems(reports: &[MemberReport]) -> Vec<Problem> {
             "move the section pgbouncer into matriarchctl edit-config",
         )
     });
-    haproxies.chain(pgbouncers).collect()
+    haproxies.chain(pgbouncers).chain(different_rules(reports)).collect()
+}
+
+fn different_rules(reports: &[MemberReport]) -> Option<Problem> {
+    let mut groups: BTreeMap<&String, BTreeSet<&str>> = BTreeMap::new();
+    for (rules, name) in reports.iter().filter_map(|it| Some((it.access_rules.as_ref()?, &it.name))) {
+        groups.entry(rules).or_default().insert(name);
+    }
+    let groups: BTreeSet<String> =
+        groups.into_values().map(|names| Vec::from_iter(names).join(", ")).collect();
+    (groups.len() > 1).then(|| {
+        let groups = Vec::from_iter(groups).join(" / ");
+        Topic::from(Kind::DifferentAccessRules).because(
+            format!("The access rules (pg_hba, pg_ident) differ between the members ({groups}), so a failover changes who may log in"),
+            "make them the same, and run matriarchctl move-rules on each member",
+        )
+    })
 }
 
 /// Returns each member with each address that only others have in their list.
@@ -361,7 +381,7 @@ pub fn document(
         store: status.settings.store.to_owned(),
         synchronous_mode: format!("{:?}", status.settings.synchronous_mode).to_lowercase(),
         sites,
-        warnings: texts(&proxy_problems(&list.reports)),
+        warnings: texts(&differences_between(&list.reports)),
         reports: list.reports,
         trends,
     }

@@ -105,6 +105,12 @@ impl IntoResponse for CommandReply {
         if let Some(promise) = self.promise.and_then(|header| HeaderValue::try_from(header).ok()) {
             answer.headers_mut().insert(HeaderName::from_static(crate::PROMISE), promise);
         }
+        for (name, text) in self.headers {
+            let text = text.replace(|letter: char| !letter.is_ascii_graphic(), " ");
+            answer
+                .headers_mut()
+                .extend(HeaderValue::try_from(text).map(|text| (HeaderName::from_static(name), text)));
+        }
         answer
     }
 }

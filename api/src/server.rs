@@ -272,6 +272,11 @@ impl RestServer {
         self.reload.api_state.reports.client.get_or_init(|| client);
     }
 
+    /// Sets what gets each command that has changed something. It must not wait.
+    pub fn record_calls_with(&self, record: impl Fn(crate::change::log::Author) + Send + Sync + 'static) {
+        self.reload.api_state.record_call.get_or_init(|| Box::new(record));
+    }
+
     /// Returns a handle to change the settings and read the certificates again.
     #[must_use]
     pub fn reloader(&self) -> ServerReload {

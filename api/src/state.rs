@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,6 +13,7 @@ use matriarch_dcs::{ClusterView, LogLimit, Moment, PostgresRole, PostgresState, 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::access::AccessRules;
+use crate::change::log::Author;
 use crate::command::{CommandReply, PendingCommand, RestCommand};
 use crate::failed_logins::FailedLogins;
 use crate::invitations::Invitations;
@@ -67,6 +68,8 @@ pub(crate) struct ApiState {
     /// The wrong passwords of each client.
     pub(crate) failed_logins: Mutex<FailedLogins>,
     pub(crate) reports: ReportCache,
+    /// Puts a command on the list of changes.
+    pub(crate) record_call: OnceLock<Box<dyn Fn(Author) + Send + Sync>>,
     pub(crate) invitations: Invitations,
     pub(crate) proxies: Proxies,
     pub(crate) signatures: SignatureChecker,
@@ -115,6 +118,7 @@ impl ApiState {
             failed_logins: Mutex::default(),
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             reports: ReportCache::default(),
+            record_call: OnceLock::new(),
             invitations: Invitations::default(),
             proxies: Proxies::default(),
             signatures: SignatureChecker::new(),

@@ -86,6 +86,8 @@ pub struct PostgresStatus {
     pub behind_since: Option<Moment>,
     /// How much of the leader's working set is in the cache. `None` unless it is a standby that keeps it.
     pub warmth: Option<Warmth>,
+    /// A text that is the same on members with the same access rules. `None` if they are not known.
+    pub access_rules: Option<String>,
 }
 
 /// How much of the leader's working set a standby has in its cache.
@@ -260,6 +262,7 @@ impl NodeStatus {
         let (own, last) = (&mut self.postgres, &last.postgres);
         (own.statistics, own.sessions) = (Arc::clone(&last.statistics), last.sessions.clone());
         (own.pool_waits, own.warmth) = (last.pool_waits, last.warmth);
+        own.access_rules.clone_from(&last.access_rules);
         self
     }
 
@@ -288,6 +291,7 @@ impl NodeStatus {
                 pool_waits: PoolWaits::default(),
                 behind_since: None,
                 warmth: None,
+                access_rules: None,
             },
             lease: None,
             settings: PublishedSettings {

@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use crate::change::edit::{Spelling, settings_json};
 use crate::custom_methods::CustomMethod;
 use crate::problem::Problem;
 use crate::program_arguments::{PostgresTool, ToolArguments};
@@ -48,7 +49,9 @@ impl BootstrapConfig {
         };
         Self {
             dcs: tree.at("bootstrap").map(|_| {
-                let document = tree.at("bootstrap.dcs").map(YamlNode::to_json).filter(Value::is_object);
+                let document =
+                    tree.at("bootstrap.dcs").map(|dcs| settings_json(dcs, &[], Spelling::AsWritten));
+                let document = document.filter(Value::is_object);
                 document.unwrap_or_else(|| Value::Object(serde_json::Map::new()))
             }),
             method,

@@ -1,7 +1,7 @@
 //! The shared settings of a cluster: the key `config` in the store (Patroni's dynamic
 //! configuration).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::tree::YamlNode;
 use crate::{
     ClusterSwitchover, CrossSite, Generations, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig,
 };
-use crate::{backup, check_postgresql, declarations, load, quantity, read, slots, standby, timing};
+use crate::{backup, change, check_postgresql, declarations, load, quantity, read, slots, standby, timing};
 
 /// The settings in force for the whole cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -290,8 +290,10 @@ impl ClusterConfig {
     /// store, because nodes ignore invalid values.
     #[must_use]
     pub fn new_problem(before: &Value, after: &Value) -> Option<String> {
-        if let Some(why) = crate::command_settings::refusal(before, after) {
-            return Some(format!("{why}; nothing was changed"));
+        let refusal =
+            change::too_large(before, after).or_else(|| crate::command_settings::refusal(before, after));
+        if refusal.is_some() {
+            return refusal;
         }
         let read = |document: &Value| Self::from_document(document).0;
         if read(before).switchover().is_some_and(|switchover| switchover.wal_end.is_some())
@@ -299,7 +301,7 @@ impl ClusterConfig {
         {
             return Some(
                 "this cluster has handed over, so its partner may be taking writes: promote that one, or if it is lost, \
-                 run matriarchctl edit-config -s partner_cluster= first; nothing was changed"
+                 run matriarchctl edit-config -s partner_cluster= first"
                     .to_owned(),
             );
         }
@@ -318,9 +320,9 @@ impl ClusterConfig {
             );
             problems.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
-        let known = errors(before);
+        let known: BTreeSet<String> = errors(before).into_iter().collect();
         let new: Vec<String> = errors(after).into_iter().filter(|problem| !known.contains(problem)).collect();
-        (!new.is_empty()).then(|| format!("{}; nothing was changed", new.join("; ")))
+        (!new.is_empty()).then(|| change::in_one_line(&new))
     }
 
     /// Reads a tree in which all values have the right type.

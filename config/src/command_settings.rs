@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value};
 
+use crate::change::difference::{ChangedSetting, changes};
 use crate::public_settings::{HIDDEN, has_placeholder};
 use crate::{pgbackrest_options, postgres_parameters};
 
@@ -46,6 +47,7 @@ pub const OPERATE_SETTINGS: &[&str] = &[
     "matriarch.verify_interval",
     "matriarch.warm_rate",
     "matriarch.single",
+    "matriarch.per_member",
     "matriarch.min_free_space",
     "matriarch.deletion_protection",
     "matriarch.smoke_test.timeout",
@@ -103,40 +105,6 @@ const COMMANDS: &[&str] = &["*command", "*.commands.*", "*.callbacks.*", "*.pre_
 
 /// The other settings whose values may have several lines and tabs. Each format that gets them can hold these.
 const SEVERAL_LINES: &[&str] = &["*.pg_hba*", "*.pg_ident*", "*.log_line_prefix", "*.sql", "drill.queries.*"];
-
-/// A setting that differs between two documents.
-struct ChangedSetting<'a> {
-    /// Its path, for example `postgresql.parameters.work_mem`.
-    path: String,
-    before: &'a Value,
-    after: &'a Value,
-}
-
-fn changes<'a>(before: &'a Value, after: &'a Value) -> Vec<ChangedSetting<'a>> {
-    let mut found = Vec::new();
-    collect(before, after, "", &mut found);
-    found.sort_by(|one, other| one.path.cmp(&other.path));
-    found
-}
-
-fn collect<'a>(before: &'a Value, after: &'a Value, path: &str, found: &mut Vec<ChangedSetting<'a>>) {
-    if before == after {
-        return;
-    }
-    // List the settings of a section also if it is new, was removed, or replaces another value.
-    let keys = |value: &'a Value| value.as_object().into_iter().flat_map(Map::keys);
-    let keys: std::collections::BTreeSet<&String> = keys(before).chain(keys(after)).collect();
-    // A value that replaces a section, or is replaced by one, is a change of its own.
-    let is_value = |value: &Value| !value.is_object() && !value.is_null();
-    if keys.is_empty() || is_value(before) || is_value(after) {
-        found.push(ChangedSetting { path: path.to_owned(), before, after });
-    }
-    for key in keys {
-        let below = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-        let value = |section: &'a Value| section.get(key).unwrap_or(&Value::Null);
-        collect(value(before), value(after), &below, found);
-    }
-}
 
 /// The sorted paths of all settings that differ, for example `postgresql.parameters.work_mem`.
 #[must_use]

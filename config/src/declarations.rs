@@ -13,10 +13,21 @@ const MAX_NAME: usize = 63;
 /// The declared roles and databases.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Declarations {
-    /// Each role, with the file that has its password.
-    pub roles: BTreeMap<String, Option<PathBuf>>,
+    /// Each role.
+    pub roles: BTreeMap<String, DeclaredRole>,
     /// Each database.
     pub databases: BTreeMap<String, DeclaredDatabase>,
+}
+
+/// A declared role.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct DeclaredRole {
+    /// The file that has its password.
+    pub password_file: Option<PathBuf>,
+    /// The roles whose privileges it has.
+    pub member_of: Vec<String>,
+    /// How many sessions it may have on each server.
+    pub connection_limit: Option<i64>,
 }
 
 /// A declared database.
@@ -40,8 +51,13 @@ impl Declarations {
             extensions: read::names(node, "extensions"),
             roles: node.get("roles").map(|_| read::names(node, "roles")),
         };
+        let role = |node: &YamlNode| DeclaredRole {
+            password_file: read::path(node, "password_file"),
+            member_of: read::names(node, "member_of"),
+            connection_limit: read::integer(node, "connection_limit"),
+        };
         Self {
-            roles: valid("roles").map(|it| (it.key.clone(), read::path(&it.node, "password_file"))).collect(),
+            roles: valid("roles").map(|it| (it.key.clone(), role(&it.node))).collect(),
             databases: valid("databases").map(|it| (it.key.clone(), database(&it.node))).collect(),
         }
     }
@@ -70,6 +86,13 @@ fn refusal(section: &str, entry: &YamlEntry) -> Option<(&'static str, &'static s
         Some((
             "has a name for which PgBouncer takes no pool mode",
             "use only ASCII letters, digits, _, - and .",
+        ))
+    } else if read::text(&entry.node, "pool").is_some_and(|mode| mode == "transaction")
+        && read::text(&entry.node, "owner").is_some_and(|owner| owner.contains(['\\', '"']))
+    {
+        Some((
+            "has an owner whose name PgBouncer cannot read",
+            "choose one without \\ and \", or use no pool",
         ))
     } else {
         None
@@ -115,7 +138,11 @@ mod tests {
             ..Default::default()
         };
         let wanted = Declarations {
-            roles: [("a.b".to_owned(), Some("/p".into()))].into(),
+            roles: [(
+                "a.b".to_owned(),
+                DeclaredRole { password_file: Some("/p".into()), ..Default::default() },
+            )]
+            .into(),
             databases: [("shop".to_owned(), shop)].into(),
         };
         assert_eq!(Declarations::read(&tree), wanted);

@@ -6,6 +6,7 @@ mod address;
 mod backup;
 pub mod bin_dirs;
 mod bootstrap;
+pub mod change;
 mod check;
 mod check_postgresql;
 pub mod client_timeout;
@@ -67,6 +68,7 @@ mod slots;
 mod standby;
 mod store;
 mod tags;
+pub mod text_file;
 mod timing;
 mod tree;
 mod tuning;
@@ -91,7 +93,7 @@ pub use cluster::{
 };
 pub use cluster_switchover::{ClusterSwitchover, SwitchoverOffer};
 pub use custom_methods::{CustomMethod, ReplicaMethod};
-pub use declarations::{Declarations, DeclaredDatabase};
+pub use declarations::{Declarations, DeclaredDatabase, DeclaredRole};
 pub use drill::DrillSettings;
 pub use dump::DumpSettings;
 pub use environment::process_environment;
@@ -113,7 +115,7 @@ pub use new_cluster::{
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,
 };
-pub use password_file::{parse_password, read_password};
+pub use password_file::{is_password_hash, parse_password, read_password, read_role_password};
 pub use patroni_file::{PatroniFile, StoreVoter};
 pub use pgbackrest_options::repository_option;
 pub use pgbouncer::{MAX_READ_LAG, NewAddress, PgBouncerConfig, PoolConfig, REPLICA_SUFFIX};

@@ -215,10 +215,9 @@ pub(crate) fn merge_sources(
 
 /// Parses one file.
 fn parse_file(file: Arc<PathBuf>, problems: &mut Vec<Problem>) -> Result<YamlNode, Problem> {
-    let text = std::fs::read_to_string(file.as_path()).map_err(|error| {
+    let text = crate::text_file::read(&file).map_err(|error| {
         let found = format!("the file cannot be read: {error}");
-        let advice = "check its owner and permissions, and that it is UTF-8 text";
-        Problem::error(&ValueOrigin::Whole(file.clone()), "", found, advice)
+        Problem::error(&ValueOrigin::Whole(file.clone()), "", found, crate::text_file::advice(&error))
     })?;
     let (tree, duplicates) = yaml::parse(&text, &YamlSource::File(file))?;
     problems.extend(duplicates);

@@ -310,7 +310,7 @@ fn clear_if_unreadable(rules: &mut Option<Vec<String>>, warnings: &mut Vec<Probl
 }
 
 /// The value of a parameter in the form that Postgres reads.
-fn value_of(node: &YamlNode) -> Option<String> {
+pub(crate) fn value_of(node: &YamlNode) -> Option<String> {
     match (&node.place, &node.shape) {
         // Write the booleans of the JSON document as on and off.
         (ValueOrigin::Document, YamlValue::Text { text, plain: true }) if text == "true" => {

@@ -22,7 +22,7 @@ bootstrap:
   initdb: [data-checksums, {encoding: UTF8}, {auth: scram-sha-256}]
 ";
 
-pub(crate) const COMMENTS: [(&str, &str); 10] = [
+pub(crate) const COMMENTS: [(&str, &str); 11] = [
     ("scope", "The name of the cluster, and of this node in it."),
     ("restapi", "The other members and HAProxy connect to this address."),
     ("raft", "The members keep the records of the cluster themselves, in this store."),
@@ -34,6 +34,7 @@ pub(crate) const COMMENTS: [(&str, &str); 10] = [
         "bootstrap.dcs.postgresql.parameters.max_worker_processes",
         "One for each core, and some for replication. It must be the same on all members.",
     ),
+    ("bootstrap.dcs.postgresql.pg_hba", "Who may log in, on all members. Other hosts need TLS."),
     ("postgresql", "The Postgres server of this node."),
     (
         tuning::DEFAULTS,
@@ -44,6 +45,9 @@ pub(crate) const COMMENTS: [(&str, &str); 10] = [
 /// From this many members with Postgres on, a new cluster is strict. With two, the loss of one would stop all commits.
 pub const STRICT_MEMBERS: usize = 3;
 const STRICT: &str = "bootstrap.dcs.synchronous_mode_strict";
+
+/// The settings with the access rules.
+const RULES: [&str; 2] = ["postgresql.pg_hba", "postgresql.pg_ident"];
 
 /// The ports that a new node uses.
 pub const PORTS: [(&str, u16); 3] = [("restapi", 8008), ("postgresql", 5432), ("raft", 2222)];
@@ -127,7 +131,8 @@ impl NewNode {
         }
     }
 
-    /// The rules of `pg_hba.conf`. In a cluster with a certificate authority, the roles of matriarch need TLS.
+    /// The rules of `pg_hba.conf`. In a cluster with a certificate authority, other hosts and the roles of matriarch
+    /// need TLS.
     fn access_rules(&self, peer_options: &str) -> Vec<String> {
         let (peer, mut rules) = (format!("local all postgres peer{peer_options}"), Vec::new());
         if self.peer {
@@ -137,10 +142,13 @@ impl NewNode {
         if self.passwords.is_some() {
             rules.push("hostnossl all postgres,replicator all reject");
             rules.push("hostssl replication replicator all scram-sha-256");
+            rules.push("hostssl all all all scram-sha-256");
+            rules.push("host all all 127.0.0.0/8 scram-sha-256");
+            rules.push("host all all ::1/128 scram-sha-256");
         } else {
             rules.push("host replication replicator all scram-sha-256");
+            rules.push("host all all all scram-sha-256");
         }
-        rules.push("host all all all scram-sha-256");
         rules.into_iter().map(str::to_owned).collect()
     }
 
@@ -195,7 +203,8 @@ impl NewNode {
             ));
         }
         let mut shared = tree.clone();
-        ["postgresql.data_dir", "postgresql.config_dir"].iter().for_each(|path| drop(shared.take_at(path)));
+        let own = ["postgresql.data_dir", "postgresql.config_dir"];
+        own.iter().chain(&RULES).for_each(|path| drop(shared.take_at(path)));
         if self.own_dir.is_some() {
             shared.take_at("postgresql.parameters.unix_socket_directories");
         }
@@ -226,9 +235,8 @@ impl NewNode {
         Ok(with_comments(&self.tree(environment::read(variables).tree)?, &COMMENTS))
     }
 
-    /// Like [`Self::write`], with the YAML of `MATRIARCH_CONFIGURATION` merged in. `pg_hba` becomes a setting of the
-    /// cluster, because each start of the container overwrites this file. `user` is the name of the system user, which
-    /// the platform may have chosen.
+    /// Like [`Self::write`], with the YAML of `MATRIARCH_CONFIGURATION` merged in. `user` is the name of the system
+    /// user, which the platform may have chosen.
     ///
     /// # Errors
     /// If that variable cannot be read.
@@ -240,7 +248,6 @@ impl NewNode {
         let Environment { tree: given, whole, .. } = environment::read(variables);
         let mut tree = self.tree(given)?;
         tree.take_at("raft.witnesses");
-        tree.take_at("postgresql.pg_hba");
         tree.put("bootstrap.dcs.postgresql.pg_hba", list(&self.access_rules(" map=container")));
         // CRI-O and OpenShift name a user after its ID, and each member may get another one.
         let mut users = vec!["postgres".to_owned(), "/^[0-9]+$".to_owned()];
@@ -330,6 +337,15 @@ impl NewNode {
         if let Some(changes) = &self.changes {
             tree.merge(YamlNode::from_json(changes, &ValueOrigin::Document));
         }
+        // The rules belong to the cluster. A member that cannot create it gets them from the store.
+        for path in RULES {
+            if let Some(rules) = tree.take_at(path).filter(|_| tree.at("bootstrap.dcs").is_some()) {
+                let path = format!("bootstrap.dcs.{path}");
+                if tree.at(&path).is_none() {
+                    tree.put(&path, rules);
+                }
+            }
+        }
         if self.is_witness {
             ["name", "restapi", "bootstrap", "postgresql", "matriarch"]
                 .iter()
@@ -361,6 +377,8 @@ impl NewNode {
         }
         if self.restored.is_none() {
             add("postgresql.parameters.max_worker_processes", (size.cores + 4).max(8).into());
+            add("postgresql.parameters.log_line_prefix", "%m [%p] %q%u@%d %h ".into());
+            add("postgresql.parameters.log_lock_waits", "on".into());
             if size.has_statement_statistics {
                 add("databases.postgres.extensions", serde_json::json!(["pg_stat_statements"]));
             }

@@ -46,6 +46,8 @@ pub struct NodeConfig {
     pub pgbouncer: Option<PgBouncerConfig>,
     /// The keys of the section `pgbouncer` that are about the pool of this member.
     pub(crate) pool_section: YamlNode,
+    /// What may override the settings of the cluster.
+    pub(crate) own_settings: crate::change::overrides::OwnSettings,
     /// The parameters of Postgres that apply if no other setting has them. Names are in lower case.
     pub default_parameters: std::collections::BTreeMap<String, String>,
     /// The watchdog.
@@ -264,6 +266,7 @@ impl NodeConfig {
             postgresql: PostgresConfig::from_tree(tree, places),
             pgbouncer: PgBouncerConfig::from_tree(tree),
             pool_section: PoolConfig::own_section(tree),
+            own_settings: crate::change::overrides::OwnSettings::read(tree),
             default_parameters: read::texts(tree, crate::tuning::DEFAULTS)
                 .into_iter()
                 .map(|(name, value)| (name.to_ascii_lowercase(), value))

@@ -4,9 +4,14 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
 use crate::problem::Problem;
 use crate::tree::{YamlNode, YamlValue};
-use crate::{Secret, read};
+use crate::{Secret, read, text_file};
+
+const SCRAM: &str = "SCRAM-SHA-256$";
 
 /// Sections that have a `password`.
 pub(crate) const SECTIONS: [&str; 10] = [
@@ -48,12 +53,25 @@ fn located(file: PathBuf, credentials: Option<&str>) -> Option<PathBuf> {
     }
 }
 
-/// Reads a file that has one password.
+/// Reads a file that has one password with which the members log in.
 ///
 /// # Errors
 /// The kind of the system's error, or `InvalidData`. The text completes a sentence that begins with the file.
 pub fn read_password(file: &Path) -> io::Result<Secret> {
-    let text = std::fs::read_to_string(file)
+    let password = read_role_password(file)?;
+    if is_password_hash(&password) {
+        let why = "has the hash of a password, but the members need the password itself";
+        return Err(io::Error::new(ErrorKind::InvalidData, why));
+    }
+    Ok(password)
+}
+
+/// Reads the file of a declared role. It may have the hash of the password instead.
+///
+/// # Errors
+/// As for [`read_password`].
+pub fn read_role_password(file: &Path) -> io::Result<Secret> {
+    let text = text_file::read(file)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot be read: {error}")))?;
     parse_password(&text)
 }
@@ -61,14 +79,39 @@ pub fn read_password(file: &Path) -> io::Result<Secret> {
 /// Returns the password in the content of a file, or of a key of a Kubernetes Secret.
 ///
 /// # Errors
-/// If it is empty or has several lines. The message continues a sentence that begins with the source.
+/// If it is not one line, or has what an editor does not show. The message continues a sentence that begins with the
+/// source.
 pub fn parse_password(text: &str) -> io::Result<Secret> {
     // Editors and `echo` write a line break at the end.
-    let text = text.trim_end_matches(['\r', '\n']);
-    if text.is_empty() || text.contains('\n') {
-        return Err(io::Error::new(ErrorKind::InvalidData, "is empty or has several lines"));
-    }
-    Ok(Secret::new(text.to_owned()))
+    let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    let why = if text.is_empty() || text.contains('\n') {
+        "is empty or has several lines"
+    } else if text.trim() != text {
+        "has a space or a tab before or after the password"
+    } else if text.contains(['\0', '\r']) {
+        "has a control character"
+    } else if text.starts_with(SCRAM) && !is_scram_secret(text) {
+        "has an incomplete SCRAM hash"
+    } else {
+        return Ok(Secret::new(text.to_owned()));
+    };
+    Err(io::Error::new(ErrorKind::InvalidData, why))
+}
+
+/// True if Postgres would store this text as it is, because it looks like `rolpassword`.
+#[must_use]
+pub fn is_password_hash(password: &Secret) -> bool {
+    let is_digest =
+        |hex: &str| hex.len() == 32 && hex.bytes().all(|byte| b"0123456789abcdef".contains(&byte));
+    is_scram_secret(password.reveal()) || password.reveal().strip_prefix("md5").is_some_and(is_digest)
+}
+
+/// The form is `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey` (RFC 5803).
+fn is_scram_secret(text: &str) -> bool {
+    let parts: Vec<&str> = text.strip_prefix(SCRAM).unwrap_or_default().split([':', '$']).collect();
+    let [rounds, salt, stored, server] = parts[..] else { return false };
+    let length = |part: &str| STANDARD.decode(part).map_or(0, |bytes| bytes.len());
+    rounds.parse::<u32>().is_ok() && length(salt) > 0 && length(stored) == 32 && length(server) == 32
 }
 
 fn insert_one(tree: &mut YamlNode, section: &str, credentials: Option<&str>) -> Result<(), Problem> {

@@ -1,6 +1,9 @@
 //! Checks the values of Postgres parameters. The table covers all supported versions. The installed
 //! server is checked separately.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use crate::problem::{Problem, ValueOrigin};
 use crate::quantity;
 
@@ -13,6 +16,12 @@ enum ParameterType {
     Word { or_switch: bool, words: &'static str },
     Switch,
     Text,
+}
+
+static TYPES: LazyLock<BTreeMap<&str, ParameterType>> = LazyLock::new(|| rows().collect());
+
+fn type_of(name: &str) -> Option<ParameterType> {
+    TYPES.get(name.to_ascii_lowercase().as_str()).copied()
 }
 
 fn rows() -> impl Iterator<Item = (&'static str, ParameterType)> {
@@ -61,7 +70,7 @@ pub fn refusal(name: &str, value: &str) -> Option<(String, String)> {
     if let Some(found) = why_uncheckable(value) {
         return Some((found.to_owned(), "write another value".to_owned()));
     }
-    let (_, value_type) = rows().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+    let value_type = type_of(name)?;
     let unreadable = |advice: String| Some((format!("is {value:?}, which Postgres cannot read"), advice));
     match value_type {
         ParameterType::Text => None,
@@ -105,22 +114,23 @@ pub fn why_uncheckable(value: &str) -> Option<&'static str> {
 
 /// Returns true if the value of this parameter is a number, a switch or a word of a list.
 pub(crate) fn has_fixed_values(name: &str) -> bool {
-    rows().any(|(known, value_type)| known == name && value_type != ParameterType::Text)
+    type_of(name).is_some_and(|value_type| value_type != ParameterType::Text)
 }
 
 /// Returns true if Postgres has a parameter with this name.
 pub(crate) fn is_parameter(name: &str) -> bool {
-    rows().any(|(known, _)| known.eq_ignore_ascii_case(name))
+    type_of(name).is_some()
 }
 
 /// The most similar parameter, if Postgres has none with this name.
 #[must_use]
 pub fn similar_name(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
-    if name.contains('.') || rows().any(|(known, _)| known == name) {
+    if name.contains('.') || is_parameter(&name) {
         return None;
     }
-    let near = rows().map(|(known, _)| (strsim::damerau_levenshtein(&name, known), known));
+    let alike = TYPES.keys().copied().filter(|known| known.len().abs_diff(name.len()) <= 1 + known.len() / 8);
+    let near = alike.map(|known| (strsim::damerau_levenshtein(&name, known), known));
     near.filter(|(distance, known)| *distance <= 1 + known.len() / 8).min().map(|(_, known)| known)
 }
 

@@ -35,7 +35,7 @@ const HARMLESS: &[(&[&str], &str)] = &[
     (
         &["matriarch"],
         "rewind catch_up verify_interval single min_copies max_backup_age quarantine_retention min_free_space \
-         deletion_protection warm_rate",
+         deletion_protection warm_rate per_member",
     ),
     (&["pgbouncer"], "port default_pool_size max_client_conn max_lag"),
     (
@@ -71,7 +71,7 @@ fn is_for_any_role(name: &str, setting: &str) -> bool {
         .is_some_and(|role| ["", "_primary", "_replica", "_standby_leader"].contains(&role))
 }
 
-fn has_parameters(section: &[&str]) -> bool {
+pub(crate) fn has_parameters(section: &[&str]) -> bool {
     matches!(section, ["postgresql", name] if *name == "recovery_conf" || is_for_any_role(name, "parameters"))
 }
 
@@ -100,7 +100,8 @@ pub fn public(settings: &Value) -> Value {
     reduce(&[], settings)
 }
 
-fn reduce(path: &[&str], value: &Value) -> Value {
+/// Like [`public`], for the value at a path.
+pub(crate) fn reduce(path: &[&str], value: &Value) -> Value {
     let is_open = || has_parameters(path) || HARMLESS.iter().any(|(listed, _)| begins_with(listed, path));
     match value {
         Value::Object(fields) if fields.is_empty() || is_open() => {

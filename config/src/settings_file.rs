@@ -6,20 +6,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use crate::change::SET_BY_COMMANDS;
+use crate::change::edit::{Spelling, drop_empty_sections, settings_json};
 use crate::check::{self, DocumentKind};
 use crate::problem::{Problem, ValueOrigin};
-use crate::tree::YamlNode;
 use crate::yaml::{self, YamlSource};
-use crate::{load, managed_parameters, patch};
-
-/// The settings that commands change. A file would undo a pause or a promotion.
-const SET_BY_COMMANDS: [(&str, &str); 5] = [
-    ("copy_of", "matriarchctl edit-config"),
-    ("pause", "matriarchctl pause"),
-    ("standby_cluster", "matriarchctl demote-cluster"),
-    ("cluster_switchover", "matriarchctl switchover --to-cluster"),
-    ("generations", "matriarchctl promote-cluster"),
-];
+use crate::{load, patch, text_file};
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,13 +28,23 @@ impl SettingsFile {
     /// # Errors
     /// The first problem. A key that would be ignored is one, because the file must say what is in force.
     pub fn read(path: &Path) -> Result<Self, Problem> {
+        let text = text_file::read(path).map_err(|error| {
+            let (place, found) =
+                (ValueOrigin::Whole(Arc::new(path.to_owned())), format!("the file cannot be read: {error}"));
+            Problem::error(&place, "", found, text_file::advice(&error))
+        })?;
+        Self::parse(&text, path)
+    }
+
+    /// Reads the text of the file at `path`.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn parse(text: &str, path: &Path) -> Result<Self, Problem> {
         let file = Arc::new(path.to_owned());
         let whole =
             |found: String, advice| Problem::error(&ValueOrigin::Whole(file.clone()), "", found, advice);
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            whole(format!("the file cannot be read: {error}"), "check matriarch.settings_file")
-        })?;
-        let (tree, mut problems) = yaml::parse(&text, &YamlSource::File(file.clone()))?;
+        let (mut tree, mut problems) = yaml::parse(text, &YamlSource::File(file.clone()))?;
         // An interrupted write leaves an empty file, which must not remove all settings.
         if !tree.is_section() {
             return Err(whole(
@@ -56,19 +58,14 @@ impl SettingsFile {
                 return Err(Problem::error(&entry.place, key, "cannot be set in this file", advice));
             }
         }
+        // Helm and Ansible write an empty section as null, so that word removes only a single value.
+        drop_empty_sections(&mut tree, &[], &|_| true)?;
         problems.extend(check::check(&tree, DocumentKind::Store, &load::methods(&tree)).problems);
-        for entry in tree.at("postgresql.parameters").map(YamlNode::entries).unwrap_or_default() {
-            if let (Some(managed), Some(value)) = (managed_parameters::find(&entry.key), entry.node.as_text())
-                && !managed.accepts.accepts(value)
-            {
-                let found = format!("cannot be {value}");
-                let advice = managed.refusal(&entry.place, &entry.key, value).advice;
-                problems.push(Problem::error(&entry.place, &entry.key, found, advice));
-            }
-        }
         match problems.into_iter().next() {
             Some(problem) => Err(problem),
-            None => Ok(Self { path: path.to_owned(), settings: YamlNode::to_json(&tree) }),
+            None => {
+                Ok(Self { path: path.to_owned(), settings: settings_json(&tree, &[], Spelling::AsWritten) })
+            }
         }
     }
 
@@ -182,7 +179,7 @@ mod tests {
             ("", "is empty"),
             ("tll: 20", "did you mean ttl"),
             ("ttl: soon", "not a valid duration"),
-            ("postgresql: {parameters: {wal_level: minimal}}", "write replica or logical"),
+            ("databases: {shop: }", "write {} to declare it"),
             ("pause: false", "use matriarchctl pause"),
             ("standby_cluster: null", "cannot be set"),
         ] {

@@ -1,6 +1,8 @@
 //! A configuration as written: text, lists and maps with their places. Values are not interpreted,
 //! so `0755`, `1.10` and `on` stay exact.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::problem::ValueOrigin;
@@ -181,17 +183,19 @@ impl YamlNode {
             *self = Self { place: over.place, shape: YamlValue::Map(Vec::new()) };
         }
         let YamlValue::Map(entries) = &mut self.shape else { return };
-        for entry in over_entries {
-            let existing = entries.iter().position(|e| e.key == entry.key);
-            match (existing.and_then(|i| entries.get_mut(i)), &entry.node.shape) {
-                (Some(_), YamlValue::Null) => entries.retain(|e| e.key != entry.key),
-                (Some(old), YamlValue::Map(_)) if matches!(old.node.shape, YamlValue::Map(_)) => {
-                    old.node.merge(entry.node);
-                }
-                (Some(old), _) => *old = entry,
-                (None, _) => entries.push(entry),
+        let mut over: BTreeMap<String, YamlEntry> = BTreeMap::new();
+        let order: Vec<String> = over_entries.iter().map(|entry| entry.key.clone()).collect();
+        over.extend(over_entries.into_iter().map(|entry| (entry.key.clone(), entry)));
+        entries.retain_mut(|old| {
+            let Some(new) = over.remove(&old.key) else { return true };
+            match new.node.shape {
+                YamlValue::Null => return false,
+                YamlValue::Map(_) if old.node.is_section() => old.node.merge(new.node),
+                _ => *old = new,
             }
-        }
+            true
+        });
+        entries.extend(order.iter().filter_map(|key| over.remove(key)));
     }
 
     /// Converts the value to JSON by the rules of YAML 1.1. Postgres parameters keep their text.

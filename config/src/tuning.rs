@@ -151,6 +151,17 @@ impl MemberMemory {
         Self { bytes, overrides, defaults }
     }
 
+    /// Returns the same member in a container of another size, whose defaults are generated anew.
+    #[must_use]
+    pub fn resized(&self, bytes: u64) -> Self {
+        let size = HostSize { memory: bytes, cores: 1, disk: 0, has_statement_statistics: false };
+        let generated = size.parameters();
+        let entries = generated.entries().iter().filter(|entry| is_memory_parameter(&entry.key));
+        let defaults =
+            entries.filter_map(|entry| Some((entry.key.clone(), entry.node.as_text()?.to_owned())));
+        Self { bytes, overrides: self.overrides.clone(), defaults: defaults.collect() }
+    }
+
     /// Returns what this member needs as the primary, with the cluster's settings in `document`.
     #[must_use]
     pub fn need(&self, document: &Value) -> MemoryNeed {

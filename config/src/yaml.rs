@@ -84,14 +84,11 @@ fn json(node: &YamlNode) -> Value {
 fn keep_the_last(tree: &mut YamlNode, duplicates: &mut Vec<Problem>) {
     match &mut tree.shape {
         YamlValue::Map(entries) => {
-            for at in (0..entries.len()).rev() {
-                let (before, after) = entries.split_at(at);
-                let Some((entry, _)) = after.split_first() else { continue };
-                if before.iter().any(|earlier| earlier.key == entry.key) {
-                    let (found, advice) =
-                        ("appears twice in the same section", "the last one counts: remove the other");
-                    duplicates.push(Problem::warning(&entry.place, &entry.key, found, advice));
-                }
+            let mut earlier = BTreeSet::new();
+            for entry in entries.iter().filter(|entry| !earlier.insert(&entry.key)) {
+                let (found, advice) =
+                    ("appears twice in the same section", "the last one counts: remove the other");
+                duplicates.push(Problem::warning(&entry.place, &entry.key, found, advice));
             }
             let mut seen = BTreeSet::new();
             entries.reverse();

@@ -522,7 +522,7 @@ fn only_new_errors_count() {
     assert_eq!(
         new_problem(&good, &shared_buffers).unwrap(),
         "dynamic configuration: error: postgresql.parameters.shared_buffers is \"12XB\", which Postgres cannot read; \
-         write a size such as 64MB: its units are B, kB, MB, GB and TB; nothing was changed"
+         write a size such as 64MB: its units are B, kB, MB, GB and TB"
     );
 }
 

@@ -66,6 +66,10 @@ pub enum RecordKey {
     Restores,
     /// `matriarch/settings_file`: the settings file that was applied last (only matriarch).
     SettingsFile,
+    /// `matriarch/changes`: the last changes of the cluster (only matriarch).
+    Changes,
+    /// `matriarch/unreadable_changes`: what was in their place, and could not be read (only matriarch).
+    UnreadableChanges,
     /// `matriarch/operation`: the open or the last operation (only matriarch).
     Operation,
     /// `matriarch/upgrade`: the last major upgrade (only matriarch).
@@ -123,6 +127,8 @@ impl ClusterKeys {
             RecordKey::BackupResults => format!("{base}/matriarch/backup_results"),
             RecordKey::Restores => format!("{base}/matriarch/restores"),
             RecordKey::SettingsFile => format!("{base}/matriarch/settings_file"),
+            RecordKey::Changes => format!("{base}/matriarch/changes"),
+            RecordKey::UnreadableChanges => format!("{base}/matriarch/unreadable_changes"),
             RecordKey::Upgrade => format!("{base}/matriarch/upgrade"),
             RecordKey::Operation => format!("{base}/matriarch/operation"),
             RecordKey::Audit(name) => format!("{base}/matriarch/audit/{name}"),
@@ -157,6 +163,8 @@ impl ClusterKeys {
             "matriarch/backup_results" => RecordKey::BackupResults,
             "matriarch/restores" => RecordKey::Restores,
             "matriarch/settings_file" => RecordKey::SettingsFile,
+            "matriarch/changes" => RecordKey::Changes,
+            "matriarch/unreadable_changes" => RecordKey::UnreadableChanges,
             "matriarch/upgrade" => RecordKey::Upgrade,
             "matriarch/operation" => RecordKey::Operation,
             other => match other.rsplit_once('/')? {

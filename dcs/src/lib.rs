@@ -34,7 +34,7 @@ pub use member::answer::{PeerAnswer, PeerEpochs, PeerLimits, PeerReplay};
 pub use member::fitness::{Defect, Fitness, Unfit};
 pub use member::reported::{Keyword, Reported};
 pub use member::state::{ListedState, MemberRole, PostgresRole, PostgresState, ReplicationState};
-pub use member::{Member, MemberDataDir, MemberRestart, MemberWal, url};
+pub use member::{AppliedSettings, Member, MemberDataDir, MemberRestart, MemberWal, url};
 pub use moment::{Moment, format_duration};
 pub use operation::{
     CredentialsChange, KeyringChange, KeyringStep, MajorUpgrade, MemberKeyring, MemberRemoval, MemberTurn,

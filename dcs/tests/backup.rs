@@ -15,7 +15,10 @@ const SYSTEM: SystemId = SystemId(7_710_145_069_470_500_063);
 
 async fn furnished(dcs: &Dcs) {
     assert!(dcs.write_initialize(SYSTEM).await.unwrap());
-    written(|| async { dcs.put_config(&json!({"ttl": 10})).await }).await;
+    written(|| async {
+        dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, json!({"ttl": 10}).to_string())]).await
+    })
+    .await;
 }
 
 async fn acquired(fixture: &StoreFixture, me: &str) -> AcquireResult {
@@ -38,7 +41,14 @@ async fn there_and_back(from: &StoreFixture, to: &StoreFixture) {
     assert!(matches!(old.dump_and_close("raft").await, Err(DumpError::NotPaused)));
     old.prove(&lead).await.unwrap();
 
-    written(|| async { old.put_config(&json!({"ttl": 10, "pause": true})).await }).await;
+    written(|| async {
+        old.write_records(
+            &[],
+            vec![(matriarch_dcs::RecordKey::Config, json!({"ttl": 10, "pause": true}).to_string())],
+        )
+        .await
+    })
+    .await;
     let dump = old.dump_and_close("raft").await.unwrap();
     assert!(old.load().await.unwrap().is_closed());
     assert!(matches!(old.prove(&lead).await, Err(RenewError::Lost { .. })));
@@ -80,7 +90,10 @@ async fn backups(fixture: StoreFixture) {
     assert!(dcs.release(lead).await.unwrap());
 
     // The epoch is the same, so the backup is accepted. Later changes of the records are lost.
-    written(|| async { dcs.put_config(&json!({"ttl": 99})).await }).await;
+    written(|| async {
+        dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, json!({"ttl": 99}).to_string())]).await
+    })
+    .await;
     fixture.put(&RecordKey::Sync, "{}").await;
     assert_eq!(dcs.restore(&dump).await.unwrap(), 3);
     let view = dcs.load().await.unwrap();
@@ -134,7 +147,9 @@ async fn between_etcd_and_the_embedded_store() {
 async fn a_store_is_not_closed_without_a_backup() {
     let fixture = StoreFixture::new(BackendKind::Memory(MemoryStore::new()));
     let dcs = fixture.node().await;
-    dcs.put_config(&json!({"pause": "on"})).await.unwrap();
+    dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, json!({"pause": "on"}).to_string())])
+        .await
+        .unwrap();
     for number in 0..200 {
         fixture.put_path(&format!("{}other{number}", fixture.keys.prefix()), "").await;
     }

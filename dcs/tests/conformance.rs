@@ -404,7 +404,10 @@ async fn guards_hold(fixture: StoreFixture) {
     assert!(!dcs.write_config(&json!({"ttl": 31}), None).await.unwrap());
     let read = dcs.load().await.unwrap().config.unwrap();
     assert_eq!(read.value, json!({"ttl": 30}));
-    written(|| async { dcs.put_config(&json!({"ttl": 40})).await }).await;
+    written(|| async {
+        dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, json!({"ttl": 40}).to_string())]).await
+    })
+    .await;
     assert!(!dcs.write_config(&json!({"ttl": 50}), Some(read.revision)).await.unwrap());
     let read = dcs.load().await.unwrap().config.unwrap();
     assert!(dcs.write_config(&json!({"ttl": 50}), Some(read.revision)).await.unwrap());
@@ -535,7 +538,10 @@ async fn changes_arrive(fixture: StoreFixture) {
     let seen = follower.sees("the leader", |seen| view(seen, |view| view.leader.is_some())).await;
     let leader = seen.view.unwrap().leader.clone().unwrap();
     assert_eq!((leader.name, leader.epoch), (me.clone(), leadership.epoch()));
-    written(|| async { dcs.put_config(&json!({"ttl": 20})).await }).await;
+    written(|| async {
+        dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, json!({"ttl": 20}).to_string())]).await
+    })
+    .await;
     written(|| async {
         dcs.write_status(&StatusRecord { optime: Some(Lsn(1)), ..StatusRecord::default() }).await
     })
@@ -546,7 +552,10 @@ async fn changes_arrive(fixture: StoreFixture) {
         })
         .await;
 
-    written(|| async { dcs.put_config(&Value::Null).await }).await;
+    written(|| async {
+        dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, Value::Null.to_string())]).await
+    })
+    .await;
     let nonsense = |seen: &WatchedView| {
         view(seen, |view| view.config.as_ref().is_some_and(|config| config.value.is_null()))
     };

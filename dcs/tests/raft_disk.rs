@@ -121,7 +121,7 @@ async fn killed_processes_lose_nothing() {
         for _ in 0..15 {
             lsn += 1;
             match dcs.write_status(&status(lsn)).await {
-                Ok(()) => confirmed = lsn,
+                Ok(_) => confirmed = lsn,
                 Err(StoreError::Unknown(_)) => {}
                 Err(error) => panic!("{error}; the members say:\n{}", processes[0].log()),
             }
@@ -177,8 +177,8 @@ async fn a_full_disk_ends_the_member() {
     let end = Moment::now() + Duration::from_secs(30);
     for lsn in 1.. {
         let config = serde_json::json!({ "lsn": lsn, "ballast": big });
-        match dcs.put_config(&config).await {
-            Ok(()) => confirmed = lsn,
+        match dcs.write_records(&[], vec![(matriarch_dcs::RecordKey::Config, config.to_string())]).await {
+            Ok(_) => confirmed = lsn,
             Err(_) => break,
         }
         assert!(Moment::now() < end, "the disk is never full");

@@ -29,7 +29,7 @@ databases:
     extensions: []
 
 # More roles, and the passwords of any. A password is random unless you set password. Raise passwordVersion to get a
-# new random one.
+# new random one. A role that only reads: report: {memberOf: [pg_read_all_data], connectionLimit: 5}.
 roles: {}
 
 # The members' own passwords: superuser, replication, restapi and raft. Those that are not set are random.
@@ -73,6 +73,17 @@ networkPolicy:
   # Include Prometheus. Empty: all.
   clients: []
 
+# Annotations of the Services for applications, such as those for an internal load balancer or for DNS.
+services:
+  primary: {annotations: {}}
+  replicas: {annotations: {}}
+
+# Annotations of the pods' ServiceAccount, such as the IAM role for backups.
+serviceAccount: {annotations: {}}
+
+# For the Prometheus Operator. Give it the labels that your Prometheus selects.
+podMonitor: {enabled: false, labels: {}}
+
 # Any other settings of the cluster, as for matriarchctl edit-config.
 settings: {}
 
@@ -91,7 +102,11 @@ image:
 # The user and group of the pods. Choose it before the installation. On OpenShift, which chooses it, set null.
 userID: 999
 
+# With fewer nodes, a pod waits, and does not share one with another member. For a trial on one node, set 1.
+minNodes: 3
+
 nodeSelector: {}
+affinity: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}

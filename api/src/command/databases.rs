@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CommandReply, RestCommand};
 use crate::call::RestCall;
+use crate::change::verdict::ChangeVerdict;
 
 /// `POST /databases`.
 pub static ADD_DATABASE: RestCall<NewDatabase, AddedDatabase> = RestCall::command(
@@ -21,7 +22,11 @@ pub static ADD_DATABASE: RestCall<NewDatabase, AddedDatabase> = RestCall::comman
                 "secret is not a SCRAM secret: never send the password itself",
             ));
         }
-        Ok(RestCommand::AddDatabase(request))
+        let option = if request.replaces_password { " --new-password" } else { "" };
+        Ok(RestCommand::AddDatabase(
+            context.author(&format!("database add {}{option}", request.name)),
+            request,
+        ))
     },
 )
 .hint(r#"send {"name": "shop", "owner": "shop"}"#);
@@ -55,8 +60,10 @@ impl std::fmt::Debug for NewDatabase {
 }
 
 /// The database and its owner exist.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AddedDatabase {
     /// True if the owner has got the password of the request.
     pub has_new_password: bool,
+    /// What has become of the declaration.
+    pub verdict: ChangeVerdict,
 }

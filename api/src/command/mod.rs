@@ -13,6 +13,7 @@ pub mod peers;
 pub mod quarantine;
 pub mod reinitialize;
 pub mod restart;
+mod summary;
 pub mod switchover;
 pub mod verify;
 pub mod warm;
@@ -25,6 +26,7 @@ pub use self::approvals::ApprovalCommand;
 pub use self::restart::RestartRequest;
 pub use self::switchover::SwitchoverRequest;
 use crate::call::AnyCall;
+use crate::change::log::Author;
 use crate::identity::CallerIdentity;
 
 /// The calls of this folder, in the order of the reference page.
@@ -32,6 +34,10 @@ pub(crate) static CALLS: &[&dyn AnyCall] = &[
     &backups::BEGIN_WORK,
     &config::PATCH_CONFIG,
     &config::PUT_CONFIG,
+    &config::CHANGE_CONFIG,
+    &config::JUDGE_FILE,
+    &config::TRY_SETTINGS,
+    &config::LIST_CHANGES,
     &switchover::SWITCHOVER,
     &switchover::CANCEL_SWITCHOVER,
     &switchover::FAILOVER,
@@ -115,7 +121,7 @@ pub enum RestCommand {
         begins: bool,
     },
     /// `POST /databases`.
-    AddDatabase(databases::NewDatabase),
+    AddDatabase(Author, databases::NewDatabase),
     /// `POST /warm`.
     WarmUp,
     /// `POST /matriarch/working-set`.
@@ -131,10 +137,19 @@ pub enum RestCommand {
         /// Restores this entry of the quarantine instead of copying.
         entry: Option<String>,
     },
-    /// `PATCH /config`: merges objects, and null deletes a setting.
-    PatchConfig(Value),
-    /// `PUT /config`.
-    PutConfig(Value),
+    /// `PATCH /config`, `PUT /config` and `POST /config/change`.
+    ChangeSettings {
+        /// Who asks.
+        by: Author,
+        /// The new settings.
+        edit: config::Edit,
+    },
+    /// `POST /config/file`.
+    JudgeFile(Value),
+    /// `POST /matriarch/settings`.
+    TrySettings(Value),
+    /// `GET /changes`.
+    ListChanges,
     /// `POST /failsafe`, from a leader that cannot reach the store.
     Failsafe(Value),
     /// `POST /matriarch/detach`, from a new leader: stop replicating from the old leader. This
@@ -189,7 +204,7 @@ impl RestCommand {
             | Self::ShowActivity { .. }
             | Self::EndSession { .. }
             | Self::Verify { .. }
-            | Self::AddDatabase(_)
+            | Self::AddDatabase(..)
             | Self::WarmUp
             | Self::WorkingSet(_)
             | Self::Backup(_)
@@ -199,8 +214,10 @@ impl RestCommand {
             | Self::BeginOperation { .. }
             | Self::ShowOperation
             | Self::CancelOperation { .. }
-            | Self::PatchConfig(_)
-            | Self::PutConfig(_)
+            | Self::ChangeSettings { .. }
+            | Self::JudgeFile(_)
+            | Self::TrySettings(_)
+            | Self::ListChanges
             | Self::Quarantine(_)
             | Self::Audit
             | Self::AskLeader(_)
@@ -226,6 +243,8 @@ pub struct CommandReply {
     pub lsn: Option<Lsn>,
     /// The value of the header [`crate::PROMISE`].
     pub promise: Option<String>,
+    /// Other headers. Their values are sentences.
+    pub headers: Vec<(&'static str, String)>,
 }
 
 /// The body of a reply.
@@ -241,13 +260,13 @@ impl CommandReply {
     /// A plain-text reply.
     #[must_use]
     pub fn text(code: u16, text: impl Into<String>) -> Self {
-        Self { code, body: ReplyBody::Text(text.into()), lsn: None, promise: None }
+        Self { code, body: ReplyBody::Text(text.into()), lsn: None, promise: None, headers: Vec::new() }
     }
 
     /// A JSON reply.
     #[must_use]
     pub fn json(code: u16, value: Value) -> Self {
-        Self { code, body: ReplyBody::Json(value), lsn: None, promise: None }
+        Self { code, body: ReplyBody::Json(value), lsn: None, promise: None, headers: Vec::new() }
     }
 }
 

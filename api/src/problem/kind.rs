@@ -115,6 +115,7 @@ pub enum Kind {
     OverriddenSettings,
     ApplySettingsFile,
     AwaitSettingsFile,
+    RecordChanges,
     CreateDeclared,
     ReadDeclaredPasswords,
     BeginRestart,
@@ -189,6 +190,7 @@ pub enum Kind {
     UnfinishedRemoval,
     HaproxyMissesMember,
     UncontrolledPgBouncer,
+    DifferentAccessRules,
     /// One that only another version knows.
     #[default]
     #[serde(other)]
@@ -257,6 +259,7 @@ impl Kind {
             Self::OverriddenSettings => Lasting("use the settings of the cluster"),
             Self::ApplySettingsFile => Alarm("apply the settings file"),
             Self::AwaitSettingsFile => Lasting("apply the settings file"),
+            Self::RecordChanges => Repeated("write the list of changes into the store"),
             Self::CreateDeclared => Alarm("create the declared roles and databases"),
             Self::ReadDeclaredPasswords => Lasting("read the passwords of the declared roles"),
             Self::BeginRestart => Lasting("begin the pending restart"),
@@ -318,6 +321,7 @@ impl Kind {
             | Self::UnfinishedRemoval
             | Self::HaproxyMissesMember
             | Self::UncontrolledPgBouncer
+            | Self::DifferentAccessRules
             | Self::Other => State(None),
             Self::Gone | Self::NotStreaming | Self::Lag | Self::ReplayPaused | Self::NoSynchronousStandby => {
                 State(Some(Help::Standby))

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use matriarch_api::command::config::Edit;
 use matriarch_api::command::operation::{OperationRequest, RollingRestartRequest};
 use matriarch_api::command::switchover::{CHECK_SWITCHOVER, SwitchoverCheck};
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
@@ -146,7 +147,7 @@ fn pause_waits_for_every_member() {
     let ok = |_: &RestCommand| CommandReply::json(200, json!({"pause": true}));
     let (done, heard) = cluster.run(&["pause"], ok);
     assert_eq!((done.code, done.out.as_str()), (0, "Success: cluster management is paused\n"), "{done:?}");
-    assert_eq!(heard, [RestCommand::PatchConfig(json!({"pause": true}))]);
+    assert_eq!(edits(&heard), [Edit::Patch(json!({"pause": true}))]);
 
     let at = cluster.served.address.to_string();
     cluster.stage.put("members/node1", &paused(NODE1, &at));
@@ -161,7 +162,7 @@ fn pause_waits_for_every_member() {
     cluster.stage.put("config", r#"{"pause":true}"#);
     let (done, heard) = cluster.run(&["resume"], ok);
     assert_eq!((done.code, done.out.as_str()), (0, "Success: cluster management is resumed\n"), "{done:?}");
-    assert_eq!(heard, [RestCommand::PatchConfig(json!({"pause": null}))]);
+    assert_eq!(edits(&heard), [Edit::Patch(json!({"pause": null}))]);
 }
 
 /// P187: the command asks the leader and waits until the cluster has changed.
@@ -187,7 +188,7 @@ fn a_cluster_begins_and_ends_to_follow_another_one() {
         "{done:?}"
     );
     let source = json!({"host": "db9", "port": 5433, "primary_slot_name": "s"});
-    assert_eq!(heard, [RestCommand::PatchConfig(json!({"standby_cluster": source}))]);
+    assert_eq!(edits(&heard), [Edit::Patch(json!({"standby_cluster": source}))]);
 
     cluster.stage.put("config", r#"{"loop_wait":1}"#);
     let (done, _) = cluster.play(&demote, "", ok, |stage| stage.put("members/node1", &follows));
@@ -201,7 +202,7 @@ fn a_cluster_begins_and_ends_to_follow_another_one() {
     let (done, heard) =
         cluster.play(&["promote-cluster", "--force"], "", ok, |stage| stage.put("members/node1", &leads));
     assert!(done.code == 0 && done.out.contains(" cluster is successfully promoted\n"), "{done:?}");
-    assert_eq!(heard, [RestCommand::PatchConfig(json!({"standby_cluster": null}))]);
+    assert_eq!(edits(&heard), [Edit::Patch(json!({"standby_cluster": null}))]);
 }
 
 /// P181, P182: filters are sent to the members. Roles, `--pending` and `--any` choose the members.
@@ -616,11 +617,29 @@ fn settings_go_through_a_member() {
         assert!(done.err.contains("ask a user with the role approve"), "{done:?}");
         assert_eq!(cluster.stage.get("config"), before, "{code}");
     }
-    let (done, heard) = cluster.run(&change, |_| CommandReply::text(200, "{}"));
+    let (done, heard) =
+        cluster.run(&change, |_| CommandReply::json(200, json!({"state": "applied", "text": "Applied."})));
     assert_eq!(done.code, 0, "{done:?}");
-    assert!(matches!(heard.as_slice(), [RestCommand::PutConfig(_)]), "{heard:?}");
+    assert!(matches!(edits(&heard)[..], [Edit::Exact(..)]), "{heard:?}");
+    let detailed = [&change[..], &["--detailed-exit-code"]].concat();
+    for (state, codes) in [("needs_restart", [0, 4]), ("unconfirmed", [3, 3])] {
+        for (args, code) in [&change[..], &detailed].into_iter().zip(codes) {
+            let (done, _) =
+                cluster.run(args, |_| CommandReply::json(200, json!({"state": state, "text": "On n2."})));
+            assert!(done.code == code && done.err.contains("On n2."), "{state}: {done:?}");
+        }
+    }
     assert_eq!(cluster.stage.get("config"), before, "the member has written it");
     let (done, _) = cluster.run(&change, |_| CommandReply::text(503, "it cannot reach the store"));
     assert_eq!(done.code, 0, "{done:?}");
     assert!(cluster.stage.get("config").unwrap().contains("\"ttl\":21"));
+}
+
+fn edits(heard: &[RestCommand]) -> Vec<Edit> {
+    let edit = |command: &RestCommand| match command {
+        RestCommand::ChangeSettings { edit, .. } => Some(edit.clone()),
+        _ => None,
+    };
+    assert!(heard.iter().all(|command| edit(command).is_some()), "{heard:?}");
+    heard.iter().filter_map(edit).collect()
 }

@@ -38,7 +38,7 @@ fn edit_config_sets_values() {
 Configuration changed
 ";
     assert_eq!(done.out, difference);
-    assert_eq!(done.err, "Apply these changes? [y/N]: ");
+    assert!(done.err.starts_with("Apply these changes? [y/N]: Not confirmed, because"), "{done:?}");
     let written = config(&mut stage);
     assert_eq!(written["ttl"], 20);
     assert_eq!(
@@ -47,14 +47,21 @@ Configuration changed
     );
     assert!(!stage.get("config").unwrap().contains(": "), "the value is compact");
 
-    let done =
-        stage.run(&["edit-config", "-q", "--force", "-s", "postgresql.parameters.my.x=", "-s", "a.b=[1]"]);
+    let done = stage.run(&[
+        "edit-config",
+        "-q",
+        "--force",
+        "-s",
+        "postgresql.parameters.my.x=",
+        "-s",
+        "drill.row_counts=[007]",
+    ]);
     assert_eq!((done.code, done.out.as_str()), (0, "Configuration changed\n"), "{done:?}");
     assert_eq!(
         config(&mut stage)["postgresql"]["parameters"],
         json!({"max_connections": 50, "work_mem": "8MB"})
     );
-    assert_eq!(config(&mut stage)["a"], json!({"b": [1]}));
+    assert_eq!(config(&mut stage)["drill"], json!({"row_counts": ["007"]}));
 }
 
 /// P175: nothing is written without a change, without consent, or without settings.
@@ -313,8 +320,18 @@ fn edit_config_refuses_what_patch_refuses() {
         "{said}"
     );
     assert_eq!(stage.get("config").unwrap(), before);
-    let done = stage.run(&["edit-config", "--force", "-p", "wrk_mem=4MB"]);
-    assert!(done.code == 0 && done.err.contains("did you mean work_mem?"), "{done:?}");
+    let ignored = [
+        ("-p", "wrk_mem=4MB", "did you mean work_mem?"),
+        ("-s", "max_connections=200", "write it as postgresql.parameters.max_connections"),
+        ("-s", "synchronous_mode_strikt=true", "did you mean synchronous_mode_strict?"),
+        ("-p", "max_connections=20", "at least 25"),
+        ("-s", "postgresql.listen=0.0.0.0:1", "the node's file"),
+    ];
+    for (option, change, words) in ignored {
+        let said = stage.refused(&["edit-config", "--force", option, change]);
+        assert!(said.contains(words) && said.contains("nothing was changed"), "{said}");
+    }
+    assert_eq!(stage.get("config").unwrap(), before);
 }
 
 /// A removed host and a former operator know the old secret.

@@ -4,6 +4,8 @@
 use std::thread;
 use std::time::Duration;
 
+use matriarch_api::change::log::Author;
+use matriarch_api::command::config::Edit;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand, RestartRequest, SwitchoverRequest};
 use matriarch_api::server::ServerSettings;
 use matriarch_dcs::WatchedView;
@@ -131,11 +133,15 @@ fn documents_reach_the_node_and_replies_come_back() {
     let mut served = RestFixture::plain();
     let reply = CommandReply::json(200, json!({"ttl": 20, "loop_wait": 5}));
     let (command, code, text) = exchange(&mut served, "PATCH", "/config", r#"{"ttl": 20}"#, reply);
-    assert_eq!(command, RestCommand::PatchConfig(json!({"ttl": 20})));
+    let change = |command: &str, edit| {
+        let by = Author { user: "the shared login at 127.0.0.1".into(), command: command.into() };
+        RestCommand::ChangeSettings { by, edit }
+    };
+    assert_eq!(command, change("PATCH /config", Edit::Patch(json!({"ttl": 20}))));
     assert_eq!((code, text.as_str()), (200, r#"{"loop_wait": 5, "ttl": 20}"#));
     let (command, code, page) =
         exchange(&mut served, "PUT", "/config", r#"{"ttl": 20}"#, CommandReply::text(409, ""));
-    assert_eq!(command, RestCommand::PutConfig(json!({"ttl": 20})));
+    assert_eq!(command, change("PUT /config", Edit::Put(json!({"ttl": 20}))));
     assert_eq!(code, 409);
     assert!(page.contains("Request conflict"), "{page}");
     let view = with_config(json!({"failsafe_mode": true}));

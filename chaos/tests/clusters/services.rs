@@ -11,9 +11,11 @@ use serde_json::json;
 use crate::backups::{TIMEOUT, ctl, done};
 
 /// All services outside Kubernetes, each with the name that people see.
-const SERVICES: [(&str, &str); 18] = [
+const SERVICES: [(&str, &str); 20] = [
+    ("AccessRules", "watch of access rules"),
     ("Archive", "archive"),
     ("Backups", "backups"),
+    ("Changes", "list of changes"),
     ("Commands", "commands"),
     ("Declarations", "declared roles and databases"),
     ("Events", "events"),

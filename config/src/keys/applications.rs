@@ -9,7 +9,19 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "roles.*.password_file",
         ValueType::Text,
         "",
-        "The leader creates this role, with the password in this file of each host. Without a file, write {}.",
+        "The leader creates this role, with the password or its hash in this file of each host. Without a file, write {}.",
+    ),
+    dynamic(
+        "roles.*.member_of",
+        ValueType::Names,
+        "",
+        "The roles of which it is a member, such as pg_read_all_data.",
+    ),
+    dynamic(
+        "roles.*.connection_limit",
+        ValueType::Integer(-1, 2_147_483_647),
+        "",
+        "How many sessions this role may have on each server; -1 is no limit.",
     ),
     dynamic(
         "databases.*.owner",
@@ -57,6 +69,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         ValueType::Path,
         "",
         "A directory in which another program keeps the files superuser, replication, rewind, restapi and raft. The leader changes the passwords of the cluster to these.",
+    ),
+    dynamic(
+        "matriarch.per_member",
+        ValueType::Names,
+        "",
+        "The settings and parameters that the files of the nodes may override. A change of any other one is refused if a file does.",
     ),
     dynamic(
         "copy_of",

@@ -85,6 +85,9 @@ enum DaemonCommand {
     /// Internal: let a stopped primary start only as a standby, while no daemon runs
     #[command(hide = true)]
     StandbyOnly { state_directories: Vec<PathBuf> },
+    /// Internal: print the verdict of the leader, in a hook of the Helm chart
+    #[command(hide = true)]
+    HelmHook { statefulset: String, phase: matriarch_services::kubernetes::helm::Phase },
     /// Print a JSON schema of the configuration, for editors
     Schema,
     /// Check this host: print what the daemon lacks here and how to correct it; changes nothing
@@ -130,6 +133,9 @@ fn main() -> ExitCode {
             commands::witness::check(config_file(configfile).as_deref())
         }
         Some(DaemonCommand::Container(args)) => run(commands::container::run(&args)),
+        Some(DaemonCommand::HelmHook { statefulset, phase }) => run(async {
+            matriarch_services::kubernetes::helm::hear_verdict(&statefulset, phase).await.map(|()| 0)
+        }),
         Some(DaemonCommand::Join(args)) => run(commands::join::run(&args)),
         Some(DaemonCommand::Check { configfile }) => {
             let file = config_file(configfile);

@@ -1,6 +1,7 @@
 //! What both the node and the services need. Neither of those two can use the other.
 
 pub mod archive_commands;
+pub mod change;
 pub mod context;
 pub mod dropped_wal;
 pub mod evidence;

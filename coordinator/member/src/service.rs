@@ -24,12 +24,15 @@ const WAY_OUT: &str =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the texts say it")]
 pub enum ServiceName {
+    AccessRules,
     Archive,
     Backups,
+    Changes,
     Commands,
     Declarations,
     Events,
     Housekeeping,
+    HelmVerdict,
     KubernetesRouting,
     KubernetesSecrets,
     Maintenance,
@@ -49,6 +52,9 @@ pub enum ServiceName {
 impl fmt::Display for ServiceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::AccessRules => "watch of access rules",
+            Self::Changes => "list of changes",
+            Self::HelmVerdict => "verdict for Helm",
             Self::Archive => "archive",
             Self::Backups => "backups",
             Self::Commands => "commands",

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use matriarch_api::backups::BackupRequest;
+use matriarch_api::change::log::Author;
 use matriarch_api::client::RestClient;
 use matriarch_api::command::{CommandReply, PendingCommand};
 use matriarch_api::status::NodeStatus;
+use matriarch_config::Declarations;
 use matriarch_dcs::{Timeline, WatchedView};
 use matriarch_postgres::Postmaster;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
@@ -63,6 +65,10 @@ pub struct Shared {
     pub commands: Mailbox<PendingCommand>,
     /// The orders for the backups.
     pub backups: Mailbox<BackupOrder>,
+    /// The commands that are not on the list of changes yet.
+    pub calls: Mailbox<Author>,
+    /// The declarations that the services have worked on last, and what has failed of them.
+    pub declared: watch::Sender<(Declarations, Option<String>)>,
     /// The state of old data and WAL.
     pub upkeep: Arc<Upkeep>,
 }
@@ -97,6 +103,8 @@ impl Shared {
             last_leader: watch::Sender::default(),
             commands: Mailbox::default(),
             backups: Mailbox::default(),
+            calls: Mailbox::default(),
+            declared: watch::Sender::default(),
             upkeep: Arc::default(),
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use matriarch_config::quoting::{identifier, literal};
-use matriarch_config::{DeclaredDatabase, Secret};
+use matriarch_config::{Declarations, DeclaredDatabase, Secret, is_password_hash};
 
 use crate::ConnectTarget;
 use crate::initdb::create_or_alter_role;
@@ -66,7 +66,7 @@ pub async fn set_secret(session: &PostgresSession, role: &str, secret: &Secret) 
     Ok(())
 }
 
-/// Gives an existing role this password, unless it has it. A new secret for the same password would make the
+/// Gives an existing role this password or hash, unless it has it. A new secret for the same password would make the
 /// connected clients of a PgBouncer fail.
 ///
 /// # Errors
@@ -79,7 +79,12 @@ pub async fn set_password(
     if StoredPassword::read(session, role).await?.is_some_and(|stored| stored.is(password.reveal())) {
         return Ok(());
     }
-    set_secret(session, role, &scram_secret(password)).await
+    set_secret(
+        session,
+        role,
+        &if is_password_hash(password) { password.clone() } else { scram_secret(password) },
+    )
+    .await
 }
 
 /// Returns the owner of a database. `None` if it does not exist.
@@ -92,15 +97,67 @@ pub async fn owner(session: &PostgresSession, database: &str) -> Result<Option<S
     Ok(rows(session, &sql).await?.into_iter().next().map(|[owner]| owner))
 }
 
-/// Checks that this host has the files of an extension.
+/// Returns true if this host has the files of an extension.
 ///
 /// # Errors
-/// If it does not.
-pub async fn require_extension(session: &PostgresSession, name: &str) -> anyhow::Result<()> {
+/// If the query fails.
+pub async fn has_extension(session: &PostgresSession, name: &str) -> Result<bool, QueryError> {
     let sql = format!("SELECT 1 FROM pg_available_extensions WHERE name = {}", literal(name));
-    if session.simple(&sql).await?.is_empty() {
-        bail!("the extension {name} is not installed on this host");
+    Ok(!session.simple(&sql).await?.is_empty())
+}
+
+/// Sets the connection limit of an existing role.
+///
+/// # Errors
+/// If Postgres refuses it.
+pub async fn limit_connections(session: &PostgresSession, role: &str, limit: i64) -> Result<(), QueryError> {
+    let sql =
+        format!("SELECT 1 FROM pg_authid WHERE rolname = {} AND rolconnlimit <> {limit}", literal(role));
+    if !session.simple(&sql).await?.is_empty() {
+        session.simple(&format!("ALTER ROLE {} CONNECTION LIMIT {limit}", identifier(role))).await?;
+        tracing::info!("the connection limit of {role} is {limit}");
     }
+    Ok(())
+}
+
+/// Grants the declared memberships, and takes back those that are no longer declared. Those of `GRANT` stay.
+///
+/// # Errors
+/// The first one that Postgres has refused. The others are granted nevertheless.
+pub async fn set_memberships(session: &PostgresSession, declared: &Declarations) -> anyhow::Result<()> {
+    let sql = "SELECT pg_get_userbyid(member), pg_get_userbyid(roleid), pg_get_userbyid(grantor) FROM pg_auth_members";
+    let (present, mut result) = (rows::<3>(session, sql).await?, Ok(()));
+    for [role, group, grantor] in &present {
+        if grantor == GRANTOR_ROLE && !declared.roles.get(role).is_some_and(|it| it.member_of.contains(group))
+        {
+            let (from, what) = (identifier(role), identifier(group));
+            session.simple(&format!("REVOKE {what} FROM {from} GRANTED BY {GRANTOR_ROLE}")).await?;
+            tracing::info!("{role} is no longer a member of {group}");
+        }
+    }
+    for (role, wanted) in &declared.roles {
+        for group in &wanted.member_of {
+            if !present.iter().any(|[member, of, _]| (member, of) == (role, group)) {
+                let granted = grant_membership(session, role, group).await;
+                result = result
+                    .and(granted.with_context(|| format!("role {role}: it is not a member of {group}")));
+            }
+        }
+    }
+    result
+}
+
+async fn grant_membership(session: &PostgresSession, role: &str, group: &str) -> Result<(), QueryError> {
+    if may_log_in(session, GRANTOR_ROLE).await?.is_none() {
+        session.simple(&format!("CREATE ROLE {GRANTOR_ROLE}")).await?;
+    }
+    // Since Postgres 16, a grantor needs the admin option. No role can become the grantor.
+    let (to, what) = (identifier(role), identifier(group));
+    let sql = format!(
+        "GRANT {what} TO {GRANTOR_ROLE} WITH ADMIN OPTION; GRANT {what} TO {to} GRANTED BY {GRANTOR_ROLE}"
+    );
+    session.simple(&sql).await?;
+    tracing::info!("{role} is a member of {group}");
     Ok(())
 }
 
@@ -202,7 +259,9 @@ pub async fn admit_roles(
 }
 
 async fn create_extension(session: &PostgresSession, name: &str) -> anyhow::Result<()> {
-    require_extension(session, name).await?;
+    if !has_extension(session, name).await? {
+        bail!("the extension {name} is not installed on this host");
+    }
     // The session's own path is pg_catalog, and the objects of the extension would go there.
     let sql = format!(
         "SET LOCAL search_path = public; CREATE EXTENSION IF NOT EXISTS {} CASCADE",

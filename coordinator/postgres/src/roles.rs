@@ -34,8 +34,12 @@ impl StoredPassword {
         Ok(verifier.map(|verifier| Self { role: role.to_owned(), verifier: Secret::new(verifier) }))
     }
 
-    /// Returns true if it is this password. The server is not asked, because it may not check passwords of this host.
+    /// Returns true if it is this password or hash. The server is not asked, because it may not check passwords of
+    /// this host.
     pub fn is(&self, password: &str) -> bool {
+        if self.verifier.reveal() == password {
+            return true;
+        }
         let scram = || {
             // SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey (RFC 5803).
             let mut parts = self.verifier.reveal().strip_prefix("SCRAM-SHA-256$")?.split([':', '$']);

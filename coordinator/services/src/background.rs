@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use matriarch_api::status::NodeStatus;
 use matriarch_dcs::{ClusterView, Dcs, Moment, PostgresState};
+use matriarch_member::change::Changer;
 use matriarch_member::context::Context;
 use matriarch_member::settings::Settings;
 use matriarch_member::shared::{Shared, Snapshot};
@@ -96,6 +97,11 @@ impl Background {
             problems: self.problems.clone(),
             leadership: self.leadership.clone(),
         }
+    }
+
+    /// Returns what changes the settings of the cluster.
+    pub fn changer(&self) -> Changer {
+        Changer { dcs: self.dcs.clone(), client: self.client.clone(), settings: Some(self.settings()) }
     }
 
     /// Returns the last status.

@@ -39,7 +39,7 @@ async fn perform(background: Background, warmer: Warmer, command: RestCommand) -
         RestCommand::EndSession { by, request } => {
             activity::end_session(background.context().await, by, request).await
         }
-        RestCommand::AddDatabase(request) => declared::add(background, request).await,
+        RestCommand::AddDatabase(by, request) => declared::add(background, by, request).await,
         RestCommand::WarmUp => warmer.warm_up().await,
         RestCommand::WorkingSet(request) => warmer.working_set(request).await,
         other => CommandReply::text(501, format!("{other:?} is not for a service")),

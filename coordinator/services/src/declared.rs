@@ -2,20 +2,22 @@
 //! (docs/src/operate/databases.md).
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use matriarch_api::change::IfIgnored;
+use matriarch_api::change::log::Author;
+use matriarch_api::change::verdict::StoredChange;
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
 use matriarch_api::problem::Kind;
-use matriarch_config::{
-    ClusterConfig, Declarations, DeclaredDatabase, PgBouncerVersion, PoolMode, Secret, patch,
-};
+use matriarch_config::{Declarations, DeclaredDatabase, PgBouncerVersion, PoolMode, Secret, patch};
 use matriarch_dcs::Moment;
+use matriarch_member::change::RestartBy;
+use matriarch_member::change::trial::{read_password, refuse_own_role};
 use matriarch_member::service::ServiceName;
 use matriarch_member::settings::Settings;
-use matriarch_postgres::roles::{CHECK_ROLE, StoredPassword};
+use matriarch_postgres::roles::StoredPassword;
 use matriarch_postgres::{PostgresSession, declared, run_blocking};
 use serde_json::json;
 
@@ -28,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long `POST /databases` waits for the members.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The declarations, with the content of their password files or why that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -38,7 +42,8 @@ struct Wanted {
 
 impl Wanted {
     async fn read(declared: Declarations) -> Self {
-        let files = declared.roles.clone().into_iter().filter_map(|(role, file)| Some((role, file?)));
+        let files =
+            declared.roles.clone().into_iter().filter_map(|(name, role)| Some((name, role.password_file?)));
         let mut passwords = BTreeMap::new();
         for (role, file) in files {
             let read = run_blocking(move || Ok(read_password(&file))).await;
@@ -48,20 +53,14 @@ impl Wanted {
     }
 }
 
-pub(crate) fn read_password(file: &Path) -> Result<Secret, String> {
-    let place = file.display();
-    if file.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(format!("{place} is not a file"));
-    }
-    matriarch_config::read_password(file).map_err(|error| format!("{place} {error}"))
-}
-
 /// The leader applies the declarations. A standby checks its password files, because they count as soon as it leads.
 #[derive(Default)]
 pub struct DeclaredObjects {
     /// Whether it led at the last comparison with Postgres, and what it compared.
     applied: (bool, Wanted),
     due: Moment,
+    /// The declarations that a leader has applied last, as far as this member knows.
+    created: Declarations,
 }
 
 impl Service for DeclaredObjects {
@@ -75,7 +74,26 @@ impl Service for DeclaredObjects {
         if now == self.applied && Moment::now() < self.due {
             return Ok(POLL_INTERVAL);
         }
-        let problems = if leads { apply(&settings, &now.1).await } else { Vec::new() };
+        let applied = match background.status().lease {
+            Some(_) if leads => apply(&settings, &now.1, &self.created).await,
+            Some(_) if settings.cluster.standby_cluster.is_none() => None,
+            _ => Some(Vec::new()),
+        };
+        let undeclared = match &applied {
+            Some(problems) => (!problems.is_empty()).then(|| problems.join("; ")),
+            None => (self.created != now.1.declared).then(|| {
+                "the leader creates roles and databases only while it takes writes, and no pause or operation is open".to_owned()
+            }),
+        };
+        if applied.is_some() {
+            self.created.clone_from(&now.1.declared);
+        }
+        let is_open = undeclared.is_some();
+        let state = (now.1.declared.clone(), undeclared);
+        if background.declared.send_replace(state.clone()) != state {
+            background.refresh.notify_one();
+        }
+        let problems = applied.unwrap_or_default();
         let remedy = matriarch_config::advice(
             "correct that, or change the declaration with matriarchctl edit-config",
             "correct that, or change the values of the chart",
@@ -86,7 +104,7 @@ impl Service for DeclaredObjects {
             remedy,
         );
         let differing = if leads { None } else { differing_password(background, &now.1).await };
-        let pause = if problems.is_empty() && differing.is_none() { CHECK_INTERVAL } else { RETRY_DELAY };
+        let pause = if !is_open && differing.is_none() { CHECK_INTERVAL } else { RETRY_DELAY };
         let remedy = matriarch_config::advice(
             "copy the leader's file to this host",
             "check that this pod has mounted the Secret",
@@ -95,22 +113,32 @@ impl Service for DeclaredObjects {
         (self.applied, self.due) = (now, Moment::now() + pause);
         Ok(POLL_INTERVAL)
     }
+
+    async fn wake(background: &Background) {
+        let known = background.declared.borrow().0.clone();
+        let _ = background.snapshot.subscribe().wait_for(|it| it.settings.postgres.declared != known).await;
+    }
 }
 
-/// Creates what is missing. Returns one sentence for each object that has failed.
-async fn apply(settings: &Settings, wanted: &Wanted) -> Vec<String> {
-    if wanted.declared == Declarations::default() {
-        return Vec::new();
+/// Creates what is missing. Returns one sentence for each object that has failed, or `None` if Postgres does not answer.
+async fn apply(settings: &Settings, wanted: &Wanted, earlier: &Declarations) -> Option<Vec<String>> {
+    if wanted.declared == Declarations::default() && *earlier == wanted.declared {
+        return Some(Vec::new());
     }
     let server = settings.local();
     // The main loop reports a server that does not answer.
-    let Ok(session) = declared::connect(&server).await else { return Vec::new() };
+    let session = declared::connect(&server).await.ok()?;
     let mut problems = Vec::new();
-    for role in wanted.declared.roles.keys() {
-        if let Err(error) = apply_role(settings, &session, role, wanted.passwords.get(role)).await {
-            problems.push(format!("role {role}: {error:#}"));
+    for (name, role) in &wanted.declared.roles {
+        let had_limit = earlier.roles.get(name).is_some_and(|it| it.connection_limit.is_some());
+        let limit = role.connection_limit.or(had_limit.then_some(-1));
+        if let Err(error) = apply_role(settings, &session, (name, limit), wanted.passwords.get(name)).await {
+            problems.push(format!("role {name}: {error:#}"));
         }
     }
+    problems.extend(
+        declared::set_memberships(&session, &wanted.declared).await.err().map(|it| format!("{it:#}")),
+    );
     for (name, database) in &wanted.declared.databases {
         let created = declared::create_database(&session, &server, name, database).await;
         let own = own_roles_in(settings, name);
@@ -119,7 +147,7 @@ async fn apply(settings: &Settings, wanted: &Wanted) -> Vec<String> {
         }
     }
     // What a stop of the server has interrupted is not a problem of the declarations.
-    if session.is_usable() { problems } else { Vec::new() }
+    session.is_usable().then_some(problems)
 }
 
 /// Returns the roles with which the members log in to a database. Only the superuser enters any other than
@@ -132,28 +160,19 @@ fn own_roles_in<'a>(settings: &'a Settings, database: &str) -> Vec<&'a str> {
 async fn apply_role(
     settings: &Settings,
     session: &PostgresSession,
-    role: &str,
+    (role, limit): (&str, Option<i64>),
     password: Option<&Result<Secret, String>>,
 ) -> anyhow::Result<()> {
     refuse_own_role(settings, role)?;
     declared::create_role(session, role).await?;
+    if let Some(limit) = limit {
+        declared::limit_connections(session, role, limit).await?;
+    }
     match password {
         Some(Ok(password)) => Ok(declared::set_password(session, role, password).await?),
         Some(Err(why)) => Err(anyhow!("{why}")),
         None => Ok(()),
     }
-}
-
-/// Fails for a role with which the members log in. Another password would lock them out.
-pub(crate) fn refuse_own_role(settings: &Settings, role: &str) -> anyhow::Result<()> {
-    let is_own = settings.node.postgresql.roles.by_section().any(|(_, own)| own.username == role);
-    ensure!(
-        !is_own
-            && ![CHECK_ROLE, declared::GRANTOR_ROLE, matriarch_member::pgbouncer::pools::CONSOLE_USER]
-                .contains(&role),
-        "matriarch itself uses the role {role}, so an application needs another one"
-    );
-    Ok(())
 }
 
 /// Returns the first password file of this host that is missing, or would change a password after a failover.
@@ -174,15 +193,19 @@ async fn differing_password(background: &Background, wanted: &Wanted) -> Option<
 }
 
 /// Answers `POST /databases`.
-pub async fn add(background: Background, request: NewDatabase) -> CommandReply {
-    match try_to_add(&background, &request).await {
+pub async fn add(background: Background, by: Author, request: NewDatabase) -> CommandReply {
+    match try_to_add(&background, by, &request).await {
         Ok(added) => ADD_DATABASE.reply(200, &added),
         Err(error) => CommandReply::text(409, format!("{error:#}")),
     }
 }
 
 /// Each step can be repeated. The password comes last, so a caller who gets an error has not lost a working one.
-async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::Result<AddedDatabase> {
+async fn try_to_add(
+    background: &Background,
+    by: Author,
+    request: &NewDatabase,
+) -> anyhow::Result<AddedDatabase> {
     let (settings, status) = (background.settings(), background.status());
     let NewDatabase { name, owner, .. } = request;
     ensure!(
@@ -195,7 +218,10 @@ async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::R
         status.name
     );
     refuse_own_role(&settings, owner)?;
-    let config = background.dcs.load().await?.config.context("the cluster has no settings yet: try again")?;
+    let (changer, view) = (background.changer(), background.dcs.load().await?);
+    let config = view.config.as_ref().filter(|config| config.value.is_object());
+    let config = config
+        .context("the settings of the cluster are missing, or cannot be read: see matriarchctl list")?;
     let mut extensions =
         settings.postgres.declared.databases.get(name).cloned().unwrap_or_default().extensions;
     extensions.extend(
@@ -210,17 +236,13 @@ async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::R
     }
     let mut document = config.value.clone();
     let is_new = patch::merge(&mut document, &change);
-    let (view, problem) = (background.view(), ClusterConfig::new_problem(&config.value, &document));
-    if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_pgbouncer(&view, &document)) {
-        bail!(problem);
-    }
     ensure!(
         request.pool != Some(PoolMode::Transaction) || view.members.values().any(|it| it.pgbouncer.is_some()),
         "transaction pooling needs a pool, and no member runs one: install PgBouncer {} or later, and set \
          pgbouncer.port to 6432; nothing was changed",
         PgBouncerVersion::FOR_TRANSACTIONS
     );
-    let file = settings.postgres.declared.roles.get(owner).and_then(Option::as_ref);
+    let file = settings.postgres.declared.roles.get(owner).and_then(|role| role.password_file.as_ref());
     if let (Some(file), true) = (file, request.replaces_password) {
         bail!("the password of {owner} is in {}: change it there, on each host", file.display());
     }
@@ -233,15 +255,7 @@ async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::R
             "the database {name} exists, and belongs to {other}: choose another name, or add --owner {other}"
         );
     }
-    for extension in &request.extensions {
-        let found = declared::require_extension(&session, extension).await;
-        found.map_err(|error| {
-            anyhow!(
-                "{error:#}: {}; nothing was changed",
-                matriarch_config::advice("install it on all members", "use an image that has it")
-            )
-        })?;
-    }
+    let checked = changer.check_edit(&view, document, IfIgnored::Refuse).await?;
     declared::create_role(&session, owner).await?;
     let database = DeclaredDatabase {
         owner: Some(owner.clone()),
@@ -249,16 +263,25 @@ async fn try_to_add(background: &Background, request: &NewDatabase) -> anyhow::R
         ..Default::default()
     };
     declared::create_database(&session, &server, name, &database).await?;
-    ensure!(
-        !is_new || background.dcs.write_config(&document, Some(config.revision)).await?,
-        "the settings were changed at the same time: run this again"
-    );
+    let stored = match is_new {
+        true => changer
+            .write(&view, (&by, &checked), Vec::new())
+            .await
+            .context("the database is not declared yet: run this again")?,
+        false => {
+            background.calls.post(by);
+            StoredChange { revision: config.revision, ..StoredChange::default() }
+        }
+    };
+    // This command has created the objects itself.
+    let stored = StoredChange { declares: false, ..stored };
+    let verdict = changer.verdict(&view, &stored, (RestartBy::Person, VERDICT_TIMEOUT)).await;
     let keeps_password = file.is_some()
         || !request.replaces_password && StoredPassword::read(&session, owner).await?.is_some();
     let (Some(secret), false) = (&request.secret, keeps_password) else {
-        return Ok(AddedDatabase { has_new_password: false });
+        return Ok(AddedDatabase { has_new_password: false, verdict });
     };
     let set = declared::set_secret(&session, owner, &Secret::new(secret.clone())).await;
     set.context("the password may not have been set: run this again with --new-password")?;
-    Ok(AddedDatabase { has_new_password: true })
+    Ok(AddedDatabase { has_new_password: true, verdict })
 }

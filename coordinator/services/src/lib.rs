@@ -3,6 +3,7 @@
 mod archive;
 mod background;
 pub mod backup;
+mod change_log;
 mod commands;
 mod declared;
 pub mod events;
@@ -18,7 +19,6 @@ mod warm;
 
 use matriarch_dcs::Dcs;
 use matriarch_member::service::ServiceName;
-use matriarch_member::settings::trial::ConfigTrial;
 use matriarch_member::shared::{Mailbox, Shared};
 use tokio::sync::OnceCell;
 
@@ -61,17 +61,16 @@ impl Services {
     /// Starts the services after the first cycle of the main loop, and watches their threads. Never returns.
     pub async fn run(
         &self,
-        trial: ConfigTrial,
         quarantine: Mailbox<QuarantineTask>,
         connect: impl Future<Output = anyhow::Result<Dcs>> + Send + 'static,
     ) {
         // Before that, the settings may not be those of the cluster.
         let _ = self.shared.snapshot.subscribe().changed().await;
-        self.start_upkeep(trial, quarantine);
+        self.start_upkeep(quarantine);
         tokio::join!(self.upkeep.watch(), self.run_routing(connect));
     }
 
-    fn start_upkeep(&self, trial: ConfigTrial, quarantine: Mailbox<QuarantineTask>) {
+    fn start_upkeep(&self, quarantine: Mailbox<QuarantineTask>) {
         let runner = &self.upkeep;
         let (events, warmer) = (Events::new(&self.shared), Warmer::new(runner.background().clone()));
         let (of_outages, of_commands) = (events.clone(), warmer.clone());
@@ -79,6 +78,7 @@ impl Services {
             commands::serve(it, of_commands.clone(), quarantine.clone())
         });
         runner.add_endless(ServiceName::Events, move |it| events.clone().follow(it));
+        runner.add_endless(ServiceName::Changes, change_log::keep);
         runner.add_endless(ServiceName::Pool, pgbouncer::pool::keep_running);
         runner.add_endless(ServiceName::Backups, backup::keep_running);
         runner.add_endless(ServiceName::Warming, move |_| warmer.clone().run());
@@ -89,10 +89,13 @@ impl Services {
         runner.add(statistics::StatisticsReader::default);
         runner.add(declared::DeclaredObjects::default);
         runner.add(password_dir::PasswordDirectory::default);
-        runner.add(move || settings_file::SettingsFileWatch::new(trial.clone()));
+        runner.add(settings_file::SettingsFileWatch::default);
+        runner.add(monitor::AccessRules::default);
         runner.add(quarantine::Quarantine::default);
         runner.add(archive::ArchiveWatch::default);
         if let Some(set) = runner.background().settings().node.matriarch.statefulset.clone() {
+            let of_verdicts = set.clone();
+            runner.add(move || kubernetes::helm::Verdicts::new(of_verdicts.clone()));
             runner.add(move || kubernetes::secrets::Secrets::new(set.clone()));
         }
     }

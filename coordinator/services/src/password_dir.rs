@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use matriarch_api::change::log::Author;
 use matriarch_api::problem::{Kind, Topic};
 use matriarch_api::wall_clock;
 use matriarch_config::NodeConfig;
@@ -86,6 +87,7 @@ async fn begin_change(
     if background.dcs.write_operation(&record.map_err(anyhow::Error::msg)?, guard, None).await? {
         let files: Vec<String> = given.iter().map(|given| given.file.display().to_string()).collect();
         tracing::info!("a change of the passwords begins, for {}", files.join(", "));
+        background.calls.post(Author { user: REQUESTER.to_owned(), command: "new-passwords".to_owned() });
         *tried = Some((given, Moment::now()));
     }
     Ok(())

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::keys::{ClusterKeys, RecordKey};
 use crate::lease::StoreSession;
 use crate::records::{
-    ClusterView, Epoch, Failover, HistoryRow, Initialize, Revision, StatusRecord, SyncState,
+    ClusterView, Epoch, Failover, HistoryRow, Initialize, Revision, StatusRecord, SyncState, Versioned,
 };
 use crate::store::backend::Backend;
 use crate::store::retry::RetryDelays;
@@ -166,29 +166,23 @@ impl Dcs {
         Ok(self.guarded_put(&RecordKey::Config, value.to_string(), guard).await?.is_some())
     }
 
-    /// Writes the dynamic configuration, and the record of the settings file that it comes from. Guard: the
-    /// configuration has mod revision `guard`. Returns `false` otherwise.
+    /// Writes several records together. Guard: each record of `guards` has that mod revision (0: absent).
     ///
     /// # Errors
-    /// [`StoreError::Unknown`] if the result is unknown.
-    pub async fn write_config_of_file(
+    /// [`StoreError::Unknown`] if the result is unknown: read the records before you try again.
+    pub async fn write_records(
         &self,
-        value: &Value,
-        guard: Revision,
-        file: String,
-    ) -> Result<bool, StoreError> {
-        let key = self.path(&RecordKey::Config);
-        let when = vec![Condition::Modified(key.clone(), guard.0)];
-        let then = vec![put(key, value.to_string()), put(self.path(&RecordKey::SettingsFile), file)];
-        Ok(self.commit(&Txn { when, then, read: None }).await?.held)
-    }
-
-    /// Writes the dynamic configuration without a guard (REST `PUT /config`).
-    ///
-    /// # Errors
-    /// [`StoreError::Unknown`] if the result is unknown.
-    pub async fn put_config(&self, value: &Value) -> Result<(), StoreError> {
-        self.plain_put(&RecordKey::Config, value.to_string(), 0).await
+        guards: &[(RecordKey, Revision)],
+        records: Vec<(RecordKey, String)>,
+    ) -> Result<GuardedWrite, StoreError> {
+        let when = guards.iter().map(|(key, guard)| Condition::Modified(self.path(key), guard.0)).collect();
+        let then = records.into_iter().map(|(key, value)| put(self.path(&key), value)).collect();
+        let done = self.commit(&Txn { when, then, read: None }).await?;
+        Ok(if done.held {
+            GuardedWrite::Written(done.revision)
+        } else {
+            GuardedWrite::Refused(done.revision)
+        })
     }
 
     /// Writes our member record under the session's lease. No guard, because only this node writes
@@ -247,8 +241,20 @@ impl Dcs {
     /// # Errors
     /// If the store does not answer.
     pub async fn read_record(&self, record_key: &RecordKey) -> Result<Option<String>, StoreError> {
+        Ok(self.read_versioned(record_key).await?.map(|record| record.value))
+    }
+
+    /// Like [`Self::read_record`], with the mod revision.
+    ///
+    /// # Errors
+    /// If the store does not answer.
+    pub async fn read_versioned(
+        &self,
+        record_key: &RecordKey,
+    ) -> Result<Option<Versioned<String>>, StoreError> {
         let read = Txn { read: Some(self.path(record_key)), ..Txn::default() };
-        Ok(self.commit(&read).await?.record.map(|record| record.value))
+        let record = self.commit(&read).await?.record;
+        Ok(record.map(|record| Versioned { value: record.value, revision: Revision(record.modified) }))
     }
 
     /// Writes a record about the backups of Postgres. Guard: the leader key has this epoch, so that an

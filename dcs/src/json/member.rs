@@ -8,7 +8,7 @@ use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use crate::json::{field, text, unwrapped, whole};
-use crate::member::{Member, MemberDataDir, MemberRestart, MemberWal};
+use crate::member::{AppliedSettings, Member, MemberDataDir, MemberRestart, MemberWal};
 use crate::{Lsn, MemberKeyring, Reported, Timeline, Unfit};
 
 /// Patroni's fields in Patroni's order. Empty fields are left out.
@@ -42,6 +42,8 @@ struct MemberJson<'a> {
     matriarch_pgbouncer: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     matriarch_memory: Option<&'a MemberMemory>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_settings: Option<&'a AppliedSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
     proxy_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,6 +117,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         matriarch_pool: member.pool.as_ref().map(ToString::to_string),
         matriarch_pgbouncer: member.pgbouncer.as_ref().map(ToString::to_string),
         matriarch_memory: member.memory.as_ref(),
+        matriarch_settings: member.settings.as_ref(),
         proxy_url: member.proxy_url.as_deref(),
         checkpoint_after_promote: member.checkpoint_pending.then_some(false),
         tags: &member.tags.published,
@@ -178,6 +181,8 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
         pool: word("matriarch_pool").and_then(Address::parse),
         pgbouncer: word("matriarch_pgbouncer").and_then(matriarch_config::PgBouncerVersion::parse),
         memory: field(&record, "matriarch_memory").and_then(|value| MemberMemory::deserialize(value).ok()),
+        settings: field(&record, "matriarch_settings")
+            .and_then(|value| AppliedSettings::deserialize(value).ok()),
         checkpoint_pending: field(&record, "checkpoint_after_promote").is_some_and(|value| !is_true(value)),
         tags: Tags::of(&record),
         wal: MemberWal {

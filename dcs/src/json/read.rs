@@ -52,7 +52,9 @@ pub(crate) fn view<'a>(
                 RecordKey::ClusterLock
                 | RecordKey::Repositories
                 | RecordKey::BackupResults
-                | RecordKey::SettingsFile,
+                | RecordKey::SettingsFile
+                | RecordKey::Changes
+                | RecordKey::UnreadableChanges,
             ) => {}
             Some(RecordKey::Restores) => view.last_restore = last_restore(value),
             Some(RecordKey::Upgrade) => view.upgrade = serde_json::from_str(value).ok(),

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Epoch, Lsn, MemberKeyring, PostgresRole, PostgresState, ReplicationState, Reported, Timeline, Unfit, Work,
+    Epoch, Lsn, MemberKeyring, PostgresRole, PostgresState, ReplicationState, Reported, Revision, Timeline,
+    Unfit, Work,
 };
 
 /// A `members/<name>` record (as in Patroni). If its value is invalid, all fields have their
@@ -77,8 +78,24 @@ pub struct Member {
     /// Its memory. Patroni does not write this.
     #[serde(skip)]
     pub memory: Option<MemberMemory>,
+    /// Which settings of the cluster it uses. Patroni does not write this.
+    #[serde(skip)]
+    pub settings: Option<AppliedSettings>,
     /// The lease of the record.
     pub lease: i64,
+}
+
+/// Which settings of the cluster a member uses.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct AppliedSettings {
+    /// Their mod revision. The record shows the restarts that they need.
+    pub revision: Revision,
+    /// Why its server does not get them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// Why this leader has not created all declared roles and databases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undeclared: Option<String>,
 }
 
 /// The member's WAL positions and replication state.

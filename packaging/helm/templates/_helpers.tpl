@@ -2,6 +2,47 @@
 {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: {{ .Release.Name | quote }}}
 {{- end }}
 
+{{/* The labels of each object. Those above select the pods, and cannot change. */}}
+{{- define "matriarch.allLabels" -}}
+{{- $version := regexReplaceAll "[^-\\w.].*" (.Values.image.tag | default .Chart.AppVersion) "" | trunc 63 | trimAll "-_." -}}
+{app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: {{ .Release.Name | quote }}, app.kubernetes.io/component: database, app.kubernetes.io/version: {{ quote $version }}, app.kubernetes.io/managed-by: {{ .Release.Service }}}
+{{- end }}
+
+{{/* What a pod of the chart needs to be scheduled and admitted. */}}
+{{- define "matriarch.podBasics" -}}
+enableServiceLinks: false
+{{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - {name: {{ quote . }}}
+  {{- end }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  {{- with .Values.userID }}
+  runAsUser: {{ int64 . }}
+  runAsGroup: {{ int64 . }}
+  fsGroup: {{ int64 . }}
+  {{- end }}
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "matriarch.containerBasics" -}}
+image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
 {{/* The databases as JSON, each with its owner, its extensions, its pool if set, and the name of its Secret. */}}
 {{- define "matriarch.databases" }}
 {{- $all := dict }}
@@ -24,7 +65,7 @@
 {{- range $name := $names }}
   {{- $role := get $.Values.roles $name | default dict }}
   {{- $key := printf "role.%s.%d" $name ($role.passwordVersion | default 1 | int) }}
-  {{- $_ := set $all $name (dict "key" $key "password" $role.password) }}
+  {{- $_ := set $all $name (merge (dict "key" $key) (pick $role "password" "memberOf" "connectionLimit")) }}
 {{- end }}
 {{- toJson $all }}
 {{- end }}

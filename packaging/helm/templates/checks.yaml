@@ -11,6 +11,9 @@
 {{- if not $limit }}
   {{- fail "resources.limits.memory is missing, so Postgres would be sized for the whole node: set it" }}
 {{- end }}
+{{- if lt (include "matriarch.bytes" $limit | int64) 268435456 }}
+  {{- fail (printf "resources.limits.memory is %s, but Postgres, the pool and the daemon need at least 256Mi: raise it" $limit) }}
+{{- end }}
 {{- $buffers := .Values.parameters.shared_buffers | default (dig "postgresql" "parameters" "shared_buffers" "" .Values.settings) }}
 {{- if and $buffers (ge (include "matriarch.bytes" $buffers | int64) (include "matriarch.bytes" $limit | int64)) }}
   {{- fail (printf "shared_buffers is %v, which does not fit into resources.limits.memory of %s: lower the one, or raise the other" $buffers $limit) }}

@@ -1,7 +1,9 @@
 {{- if .Values.networkPolicy.enabled -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata: {name: {{ .Release.Name }}}
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "matriarch.allLabels" $ }}
 spec:
   podSelector:
     matchLabels: {{ include "matriarch.labels" . }}

@@ -1,11 +1,18 @@
 {{- $name := .Release.Name -}}
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{ include "matriarch.allLabels" $ }}
+  {{- with .Values.serviceAccount.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{ include "matriarch.allLabels" $ }}
 rules:
   # The leader writes its name into the selector.
   - apiGroups: [""]
@@ -21,6 +28,11 @@ rules:
     resources: [configmaps]
     resourceNames: [{{ $name }}-settings]
     verbs: [get]
+  # The leader writes its verdict on new values.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ $name }}-proposal]
+    verbs: [get, patch]
   # The pods add the passwords and the URIs.
   - apiGroups: [""]
     resources: [secrets]
@@ -38,7 +50,9 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{ include "matriarch.allLabels" $ }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}}

@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ .Release.Name }}
+  labels: {{ include "matriarch.allLabels" $ }}
   annotations: {helm.sh/resource-policy: keep}
 # Without a key of its own, kubectl apply could remove all keys.
 data:
@@ -12,7 +13,9 @@ data:
 # The leader adds password, uri and ca.crt as soon as they work.
 apiVersion: v1
 kind: Secret
-metadata: {name: {{ $database.secret }}}
+metadata:
+  name: {{ $database.secret }}
+  labels: {{ include "matriarch.allLabels" $ }}
 data:
   host: {{ print $.Release.Name "-primary" | b64enc }}
   port: {{ and $.Values.pool.enabled (eq (toString $database.pool) "transaction") | ternary "6432" "5432" | b64enc }}
@@ -28,7 +31,9 @@ data:
 # The leader copies these passwords into the Secret of the cluster.
 apiVersion: v1
 kind: Secret
-metadata: {name: {{ $.Release.Name }}.passwords}
+metadata:
+  name: {{ $.Release.Name }}.passwords
+  labels: {{ include "matriarch.allLabels" $ }}
 data:
   {{- range $key, $password := . }}
   {{ $key }}: {{ $password | b64enc }}
@@ -44,7 +49,9 @@ data:
 ---
 apiVersion: v1
 kind: Secret
-metadata: {name: {{ $.Release.Name }}.backup}
+metadata:
+  name: {{ $.Release.Name }}.backup
+  labels: {{ include "matriarch.allLabels" $ }}
 data:
   s3.conf: {{ $text | b64enc }}
 {{- end }}

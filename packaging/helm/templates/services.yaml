@@ -1,7 +1,9 @@
 # The names by which the members find each other.
 apiVersion: v1
 kind: Service
-metadata: {name: {{ .Release.Name }}}
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "matriarch.allLabels" $ }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -13,7 +15,12 @@ spec:
 # The leader sets the selector, so give it none here. It does not wait for a readiness probe.
 apiVersion: v1
 kind: Service
-metadata: {name: {{ .Release.Name }}-primary}
+metadata:
+  name: {{ .Release.Name }}-primary
+  labels: {{ include "matriarch.allLabels" $ }}
+  {{- with .Values.services.primary.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   publishNotReadyAddresses: true
   ports:
@@ -22,7 +29,12 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: {{ .Release.Name }}-replicas}
+metadata:
+  name: {{ .Release.Name }}-replicas
+  labels: {{ include "matriarch.allLabels" $ }}
+  {{- with .Values.services.replicas.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   selector: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: {{ .Release.Name | quote }}, role: replica}
   ports:

@@ -1,6 +1,10 @@
+{{- define "matriarch.settings" }}
 {{- $roles := dict }}
 {{- range $name, $role := include "matriarch.roles" . | fromJson }}
-  {{- $_ := set $roles $name (dict "password_file" (print "/run/secrets/matriarch/" $role.key)) }}
+  {{- $declared := dict "password_file" (print "/run/secrets/matriarch/" $role.key) }}
+  {{- if kindIs "slice" $role.memberOf }}{{ $_ := set $declared "member_of" $role.memberOf }}{{ end }}
+  {{- if hasKey $role "connectionLimit" }}{{ $_ := set $declared "connection_limit" $role.connectionLimit }}{{ end }}
+  {{- $_ := set $roles $name $declared }}
 {{- end }}
 {{- $databases := dict }}
 {{- range $name, $database := include "matriarch.databases" . | fromJson }}
@@ -19,12 +23,16 @@
     {{- $_ := set $backup "credentials_file" "/run/secrets/matriarch-backup/s3.conf" }}
   {{- end }}
   {{- if .repository }}{{ $_ := set $settings "backup" $backup }}{{ end }}
+{{- end }}
+{{- /* As YAML, a large number would get an exponent. */}}
+{{- mergeOverwrite (deepCopy .Values.settings) $settings | toPrettyJson }}
 {{- end -}}
 # The leader applies these settings to the cluster.
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: {{ .Release.Name }}-settings}
+metadata:
+  name: {{ .Release.Name }}-settings
+  labels: {{ include "matriarch.allLabels" $ }}
 data:
-  {{- /* As YAML, a large number would get an exponent. */}}
   settings.yml: |
-    {{- mergeOverwrite (deepCopy .Values.settings) $settings | toPrettyJson | nindent 4 }}
+    {{- include "matriarch.settings" . | nindent 4 }}

@@ -5,7 +5,9 @@
 {{- $node := mergeOverwrite (dict "log" (dict "deduplicate_heartbeat_logs" true) "postgresql" $postgresql) .Values.node -}}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{ include "matriarch.allLabels" $ }}
 spec:
   replicas: {{ .Values.members }}
   serviceName: {{ $name }}
@@ -16,38 +18,23 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{- merge (fromYaml $labels) .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge (include "matriarch.allLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:
       serviceAccountName: {{ $name }}
-      enableServiceLinks: false
       # Time for a checkpoint and a switchover.
       terminationGracePeriodSeconds: 600
-      {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
-      {{- if $value }}
-      {{ $key }}: {{ toJson $value }}
+      {{- include "matriarch.podBasics" . | nindent 6 }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
       {{- end }}
-      {{- end }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - {name: {{ quote . }}}
-        {{- end }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        {{- with .Values.userID }}
-        runAsUser: {{ int64 . }}
-        runAsGroup: {{ int64 . }}
-        fsGroup: {{ int64 . }}
-        {{- end }}
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          # While a node is drained, its pod waits. Beside another member, one node would have the majority.
+          minDomains: {{ .Values.minNodes }}
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector:
@@ -59,8 +46,7 @@ spec:
             matchLabels: {{ $labels }}
       containers:
         - name: postgres
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "matriarch.containerBasics" . | nindent 10 }}
           args:
             - matriarch
             - container
@@ -107,11 +93,6 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "2"]}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/postgresql}
             {{- range $volume, $extra := .Values.storage.extra }}
@@ -155,7 +136,9 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{ include "matriarch.allLabels" $ }}
 spec:
   maxUnavailable: 1
   selector:

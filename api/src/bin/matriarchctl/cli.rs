@@ -311,6 +311,12 @@ pub struct EditConfigArgs {
     /// Replace the settings with this YAML file; - is standard input
     #[arg(long, value_name = "FILE")]
     pub replace: Option<String>,
+    /// Go back to the settings before this entry of matriarchctl changes
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["set", "pg", "apply", "replace"])]
+    pub before: Option<u64>,
+    /// Exit with 4, not with 0, if the change waits for a restart
+    #[arg(long)]
+    pub detailed_exit_code: bool,
     #[command(flatten)]
     pub force: ForceArg,
 }

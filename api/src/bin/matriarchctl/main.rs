@@ -1,5 +1,6 @@
 //! matriarchctl: shows and controls a cluster, like patronictl. Uses the store and the members'
-//! REST API. Exit codes: 0 for success, 1 for an error, 2 for an invalid command line.
+//! REST API. Exit codes: 0 for success, 1 for an error, 2 for an invalid command line, and 3 or 4
+//! for settings that are not in force yet.
 
 mod cli;
 mod cluster;
@@ -15,6 +16,7 @@ use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
 
 use crate::cli::CtlArgs;
+use crate::cluster::change_settings::Unfinished;
 use crate::cluster::settings::CtlSettings;
 use crate::commands::{CtlCommand, hash_password, only_prints, run_command};
 use crate::output::{OutputFormat, report};
@@ -39,7 +41,7 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             output::prompt::note(format!("Error: {error:#}"));
-            ExitCode::FAILURE
+            error.downcast_ref::<Unfinished>().map_or(ExitCode::FAILURE, |end| end.status.into())
         }
     }
 }

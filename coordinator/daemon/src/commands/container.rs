@@ -247,7 +247,12 @@ async fn copy_passwords(args: &ContainerArgs, dir: &Path, is_new: bool) -> anyho
     for name in missing {
         let password =
             passwords.get(name).with_context(|| format!("{name} in the Secret {set} is not text"))?;
-        owner.replace(&dir.join(name), password.trim_end_matches(['\r', '\n']))?;
+        owner.replace(
+            &dir.join(name),
+            matriarch_config::parse_password(password)
+                .map_err(|why| anyhow::anyhow!("{name} in the Secret {set} {why}"))?
+                .reveal(),
+        )?;
     }
     Ok(())
 }

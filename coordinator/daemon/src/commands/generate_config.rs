@@ -480,6 +480,7 @@ pub(super) async fn prepare_restore(
     options: &RestoreFromArgs,
     node: &mut NewNode,
 ) -> anyhow::Result<()> {
+    let options = &options.with_times_read()?;
     let Some(repository) = &options.restore_from else { return Ok(()) };
     if let Some(data_dir) = std::env::var_os("PATRONI_POSTGRESQL_DATA_DIR") {
         node.data_dir = data_dir.into();

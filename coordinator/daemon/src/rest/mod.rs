@@ -4,6 +4,7 @@
 mod approvals;
 pub(crate) mod member_secret;
 mod operation;
+mod settings;
 mod switchover;
 
 use std::sync::Arc;
@@ -13,15 +14,12 @@ pub use approvals::RecordLocations;
 use matriarch_api::client::RestClient;
 use matriarch_api::command::{CommandReply, PendingCommand, RestCommand};
 use matriarch_api::status::{NodeStatus, WalPosition};
-use matriarch_config::patch;
 use matriarch_core::voter::{LocalState, PromiseRefusal};
 use matriarch_dcs::{ClusterView, Dcs, Lsn, StoreError, WatchedView};
 use matriarch_member::lease_state::LeaseState;
 use matriarch_member::problems::Problems;
-use matriarch_member::settings::trial::{
-    ConfigTrial, {self},
-};
-use matriarch_member::shared::Mailbox;
+use matriarch_member::settings::source::ConfigSource;
+use matriarch_member::shared::{Mailbox, Snapshot};
 use matriarch_node::node::failsafe::{Promises, last_server_state, read_request};
 use matriarch_services::quarantine::QuarantineTask;
 use serde_json::Value;
@@ -30,6 +28,15 @@ use tokio::task::JoinSet;
 
 /// Time limit for a question that is passed on to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The settings of this member.
+#[derive(Clone)]
+pub struct LocalSettings {
+    /// Where its file is read from.
+    pub source: Arc<ConfigSource>,
+    /// Those in force.
+    pub snapshot: watch::Receiver<Snapshot>,
+}
 
 /// The parts that REST commands need.
 pub struct CommandQueue {
@@ -53,8 +60,8 @@ pub struct CommandQueue {
     pub lease: watch::Receiver<LeaseState>,
     /// The quarantine and the audit log.
     pub records: RecordLocations,
-    /// Tests new settings before they are written.
-    pub trial: Option<ConfigTrial>,
+    /// The settings of this member.
+    pub local: Option<LocalSettings>,
     /// The work that fails on this node.
     pub problems: Problems,
 }
@@ -71,7 +78,7 @@ impl CommandQueue {
             lease: self.lease,
             records: self.records,
             quarantine_tasks: self.quarantine_tasks,
-            trial: self.trial,
+            local: self.local,
             problems: self.problems,
         };
         let mut running = JoinSet::new();
@@ -112,7 +119,7 @@ struct CommandRunner {
     lease: watch::Receiver<LeaseState>,
     records: RecordLocations,
     quarantine_tasks: Mailbox<QuarantineTask>,
-    trial: Option<ConfigTrial>,
+    local: Option<LocalSettings>,
     problems: Problems,
 }
 
@@ -128,10 +135,10 @@ impl CommandRunner {
             RestCommand::AskLeader(path) => return self.ask_leader(path).await,
             RestCommand::Audit => return self.records.audit().await,
             RestCommand::Keyring { request, from } => {
-                let Some(trial) = &self.trial else { return CommandReply::text(503, "") };
+                let Some(local) = &self.local else { return CommandReply::text(503, "") };
                 let cluster = (self.records.paths.clone(), self.status.borrow().scope.clone());
                 return matriarch_node::keyring::exchange::answer(
-                    trial.source.without_server(),
+                    local.source.without_server(),
                     cluster,
                     request,
                     from,
@@ -154,8 +161,10 @@ impl CommandRunner {
             RestCommand::BeginOperation { by, request } => self.begin_operation(view, by, request).await,
             RestCommand::ShowOperation => operation::show(&view),
             RestCommand::CancelOperation { by } => self.cancel_operation(view, by).await,
-            RestCommand::PatchConfig(change) => self.patch_config(view, &change).await,
-            RestCommand::PutConfig(document) => self.put_config(view, document).await,
+            RestCommand::ChangeSettings { by, edit } => self.change_settings(view, &by, &edit).await,
+            RestCommand::TrySettings(after) => self.try_settings(&view, &after).await,
+            RestCommand::JudgeFile(settings) => self.judge_file(&settings).await,
+            RestCommand::ListChanges => self.list_changes().await,
             other => CommandReply::text(501, format!("{other:?} is for the node's loop")),
         }
     }
@@ -193,62 +202,6 @@ impl CommandRunner {
             Ok(false) => CommandReply::text(409, ""),
             Err(error) => unreachable_store(&error),
         }
-    }
-
-    /// `PATCH /config`: merges the change. Writes only if something changed and the document is
-    /// still the same.
-    async fn patch_config(&self, view: ClusterView, change: &Value) -> CommandReply {
-        let Some(config) = view.config.clone().filter(|config| config.value.is_object()) else {
-            return CommandReply::text(503, "");
-        };
-        let mut document = config.value.clone();
-        if !patch::merge(&mut document, change) {
-            return CommandReply::json(200, document);
-        }
-        if let Some(refusal) = matriarch_api::keeps_protection(&view, &document) {
-            return CommandReply::text(403, refusal);
-        }
-        if let Some(problem) = trial::refusal(self.trial.as_ref(), &view, &config.value, &document).await {
-            return CommandReply::text(400, problem);
-        }
-        matriarch_api::record_promotion(&view, &mut document);
-        match self.dcs.write_config(&document, Some(config.revision)).await {
-            Ok(true) => self.answer_when_visible(document).await,
-            Ok(false) => CommandReply::text(409, ""),
-            Err(error) => unreachable_store(&error),
-        }
-    }
-
-    /// `PUT /config`: replaces the document without a revision check, as Patroni does.
-    async fn put_config(&self, view: ClusterView, mut document: Value) -> CommandReply {
-        matriarch_api::record_promotion(&view, &mut document);
-        let refusal = matriarch_api::keeps_protection(&view, &document);
-        let current = view.config.as_ref().map(|config| config.value.clone()).unwrap_or_default();
-        if patch::same(&current, &document) {
-            return CommandReply::json(200, document);
-        }
-        if let Some(refusal) = refusal {
-            return CommandReply::text(403, refusal);
-        }
-        if let Some(problem) = trial::refusal(self.trial.as_ref(), &view, &current, &document).await {
-            return CommandReply::text(400, problem);
-        }
-        match self.dcs.put_config(&document).await {
-            Ok(()) => self.answer_when_visible(document).await,
-            Err(error) => CommandReply::text(502, format!("the configuration was not written: {error}")),
-        }
-    }
-
-    /// Answers when this node sees the new document, so that the next `GET` returns it.
-    async fn answer_when_visible(&self, document: Value) -> CommandReply {
-        let mut seen = self.seen.clone();
-        let shows = |seen: &WatchedView| {
-            let config = seen.view.as_ref().and_then(|view| view.config.as_ref());
-            config.is_some_and(|config| patch::same(&config.value, &document))
-        };
-        // Another client may have changed it again.
-        let _ = tokio::time::timeout(Duration::from_secs(1), seen.wait_for(shows)).await;
-        CommandReply::json(200, document)
     }
 
     /// Handles the request of a leader that has lost the store, or of a candidate for a vote. A node
@@ -313,7 +266,9 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use matriarch_api::change::log::Author;
     use matriarch_api::client::{ClientSettings, RestClient};
+    use matriarch_api::command::config::Edit;
     use matriarch_api::command::{CommandReply, PendingCommand, ReplyBody, RestCommand, SwitchoverRequest};
     use matriarch_api::server::{RestServer, ServerInputs, ServerSettings};
     use matriarch_api::status::{NodeStatus, PostgresStatus};
@@ -331,6 +286,14 @@ mod tests {
     use super::{CommandQueue, CommandRunner, RecordLocations};
 
     const BASE: &str = "/service/batman/";
+
+    fn patch(change: Value) -> RestCommand {
+        RestCommand::ChangeSettings { by: Author::default(), edit: Edit::Patch(change) }
+    }
+
+    fn put(document: Value) -> RestCommand {
+        RestCommand::ChangeSettings { by: Author::default(), edit: Edit::Put(document) }
+    }
 
     /// The command runner, its store, and one member that answers status requests.
     struct RunnerFixture {
@@ -380,7 +343,7 @@ mod tests {
                 memory.put(&format!("{BASE}members/{name}"), &url);
             }
             let mut config = json!({"loop_wait": 10});
-            super::patch::merge(&mut config, more);
+            matriarch_config::patch::merge(&mut config, more);
             memory.put(&format!("{BASE}config"), &config.to_string());
             memory.put(&format!("{BASE}leader"), "a");
             let (inbox, asked) = mpsc::channel(8);
@@ -406,7 +369,7 @@ mod tests {
                 lease: held.clone(),
                 records: records.clone(),
                 quarantine_tasks: quarantine_tasks.clone(),
-                trial: None,
+                local: None,
                 problems: matriarch_member::problems::Problems::default(),
             };
             let commands = CommandQueue {
@@ -420,7 +383,7 @@ mod tests {
                 promises: Arc::clone(&promises),
                 lease: held,
                 records,
-                trial: None,
+                local: None,
                 problems: matriarch_member::problems::Problems::default(),
             };
             tasks.spawn(commands.run());
@@ -591,16 +554,13 @@ mod tests {
     #[tokio::test]
     async fn config_is_patched_and_replaced() {
         let fixture = RunnerFixture::open(&json!({"ttl": 30}));
-        let (code, body) = fixture.reply(RestCommand::PatchConfig(json!({"ttl": null, "pause": true}))).await;
+        let (code, body) = fixture.reply(patch(json!({"ttl": null, "pause": true}))).await;
         assert_eq!((code, body.parse::<Value>().unwrap()), (200, json!({"loop_wait": 10, "pause": true})));
         assert_eq!(fixture.config().await, json!({"loop_wait": 10, "pause": true}));
         let before = fixture.dcs.load().await.unwrap().config.unwrap().revision;
-        assert_eq!(fixture.reply(RestCommand::PatchConfig(json!({"loop_wait": "10"}))).await.0, 200);
+        assert_eq!(fixture.reply(patch(json!({"loop_wait": "10"}))).await.0, 200);
         assert_eq!(fixture.dcs.load().await.unwrap().config.unwrap().revision, before, "nothing was written");
-        assert_eq!(
-            fixture.reply(RestCommand::PutConfig(json!({"ttl": 20}))).await,
-            (200, r#"{"ttl":20}"#.to_owned())
-        );
+        assert_eq!(fixture.reply(put(json!({"ttl": 20}))).await, (200, r#"{"ttl":20}"#.to_owned()));
         assert_eq!(fixture.config().await, json!({"ttl": 20}));
     }
 
@@ -612,7 +572,10 @@ mod tests {
         let old = fixture.dcs.load().await.unwrap();
         fixture.put("config", r#"{"ttl": 99}"#);
         fixture.put("failover", r#"{"leader": "a", "member": "b"}"#);
-        let reply = fixture.runner.patch_config(old.clone(), &json!({"ttl": 20})).await;
+        let reply = fixture
+            .runner
+            .change_settings(old.clone(), &Author::default(), &Edit::Patch(json!({"ttl": 20})))
+            .await;
         assert_eq!(text(reply), (409, String::new()));
         assert_eq!(fixture.config().await, json!({"ttl": 99}));
         assert_eq!(text(fixture.runner.cancel_switchover(old).await), (409, String::new()));
@@ -627,15 +590,15 @@ mod tests {
         let mut watched = fixture.dcs.follow().1;
         watched.wait_for(|seen| seen.view.is_some()).await.unwrap();
         fixture.faults.add_fault(RequestKind::Load, RequestFault::Unreachable);
-        let (code, told) = fixture.reply(RestCommand::PatchConfig(json!({"ttl": 20}))).await;
+        let (code, told) = fixture.reply(patch(json!({"ttl": 20}))).await;
         assert_eq!(code, 503);
         assert!(told.contains("nothing was changed"), "{told}");
         fixture.faults.add_fault(RequestKind::Write, RequestFault::LoseReply);
-        let (code, told) = fixture.reply(RestCommand::PatchConfig(json!({"ttl": 20}))).await;
+        let (code, told) = fixture.reply(patch(json!({"ttl": 20}))).await;
         assert_eq!(code, 503);
         assert!(told.contains("look at the cluster"), "{told}");
         fixture.faults.add_fault(RequestKind::Write, RequestFault::Refuse);
-        let (code, told) = fixture.reply(RestCommand::PutConfig(json!({"ttl": 25}))).await;
+        let (code, told) = fixture.reply(put(json!({"ttl": 25}))).await;
         assert_eq!(code, 502);
         assert!(told.contains("not written"), "{told}");
         fixture.faults.add_fault(RequestKind::Write, RequestFault::LoseRequest);
@@ -655,7 +618,7 @@ mod tests {
     #[tokio::test]
     async fn impossible_settings_are_refused() {
         let fixture = RunnerFixture::open(&json!({}));
-        let (code, text) = fixture.reply(RestCommand::PatchConfig(json!({"ttl": "soon"}))).await;
+        let (code, text) = fixture.reply(patch(json!({"ttl": "soon"}))).await;
         assert_eq!(code, 400);
         assert!(text.contains("ttl") && text.contains("nothing was changed"), "{text}");
         assert_eq!(fixture.config().await, json!({"loop_wait": 10}));
@@ -666,7 +629,7 @@ mod tests {
     async fn a_broken_config_cannot_be_patched() {
         let fixture = RunnerFixture::open(&json!({}));
         fixture.put("config", "[]");
-        assert_eq!(fixture.reply(RestCommand::PatchConfig(json!({"ttl": 20}))).await, (503, String::new()));
+        assert_eq!(fixture.reply(patch(json!({"ttl": 20}))).await, (503, String::new()));
     }
 
     /// P102, P103, P104.

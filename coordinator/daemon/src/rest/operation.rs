@@ -61,7 +61,7 @@ fn work_of(
 impl CommandRunner {
     /// Returns why the passwords of this node cannot be changed. If that is unknown, the change finds out.
     async fn why_passwords_stay(&self) -> Option<String> {
-        let source = self.trial.as_ref()?.source.clone();
+        let source = self.local.as_ref()?.source.clone();
         let read = move || Ok(source.load().ok().and_then(|loaded| steps::why_passwords_stay(&loaded.node)));
         run_blocking(read).await.ok()?
     }

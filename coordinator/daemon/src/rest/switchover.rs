@@ -137,7 +137,7 @@ impl CommandRunner {
     /// True if the settings of the cluster or the file of this node have a smoke test.
     fn has_smoke_test(&self, view: &ClusterView) -> bool {
         let shared = view.config.as_ref().map(|config| matriarch_config::Hooks::of_cluster(&config.value));
-        let own = self.trial.as_ref().and_then(|trial| Some(trial.source.load().ok()?.node.hooks));
+        let own = self.local.as_ref().and_then(|local| Some(local.source.load().ok()?.node.hooks));
         shared.into_iter().chain(own).any(|hooks| hooks.smoke_test.is_some())
     }
 

@@ -24,7 +24,6 @@ use matriarch_dcs::{ClusterKeys, ClusterView, Dcs, Moment, PeerAnswer, grace};
 use matriarch_fencing::test_faults;
 use matriarch_member::problems::Problems;
 use matriarch_member::settings::source::ConfigSource;
-use matriarch_member::settings::trial::ConfigTrial;
 use matriarch_member::settings::{Settings, source};
 use matriarch_member::shared::{Mailbox, Shared};
 use matriarch_member::{log, settings};
@@ -268,14 +267,14 @@ async fn with_store(mut checks: StartupChecks, problems: Problems) -> anyhow::Re
         lease: &lease,
         rest_port,
     };
-    let RestHandle { inbox, quarantine, trial, end, serving } = rest_parts.start(&mut source, &mut guards)?;
+    let RestHandle { inbox, quarantine, end, serving } = rest_parts.start(&mut source, &mut guards)?;
     drop(checks.health_checks);
     let file = paths.beside(matriarch_config::SECRET_FILE);
     guards.spawn(
         member_secret::SecretTask { dcs: dcs.clone(), seen: seen.clone(), client, file, problems }.run(),
     );
     let services = start_services(&shared, &connection).await?;
-    let side_work = services.run(trial, quarantine, connect(&connection, &settings));
+    let side_work = services.run(quarantine, connect(&connection, &settings));
     let (flags, config_path) = (Arc::clone(&lease.flags), source.path().map(Path::to_owned));
     let parts = NodeParts {
         config: Configuration::new(settings, source, catalog, warnings),
@@ -422,7 +421,6 @@ struct RestParts<'a> {
 struct RestHandle {
     inbox: mpsc::Receiver<PendingCommand>,
     quarantine: Mailbox<QuarantineTask>,
-    trial: ConfigTrial,
     end: watch::Sender<bool>,
     serving: std::thread::JoinHandle<()>,
 }
@@ -447,11 +445,16 @@ impl RestParts<'_> {
         };
         lease.flags.fencer.keep_rest_port(server.socket().ok());
         server.ask_members_with(client.clone());
+        let calls = shared.calls.clone();
+        server.record_calls_with(move |by| calls.post(by));
         source.serve_with(server.reloader(), client.clone());
         let (end, ended) = watch::channel(false);
         let serving = server.start(ended)?;
-        let (quarantine, trial) =
-            (Mailbox::default(), ConfigTrial { source: Arc::new(source.without_server()) });
+        let quarantine = Mailbox::default();
+        let local = rest::LocalSettings {
+            source: Arc::new(source.without_server()),
+            snapshot: shared.snapshot.subscribe(),
+        };
         let commands = rest::CommandQueue {
             dcs: dcs.clone(),
             seen: shared.watched.clone(),
@@ -466,11 +469,11 @@ impl RestParts<'_> {
                 paths: settings.paths.clone(),
                 quarantine: settings.node.matriarch.quarantine_dir.clone(),
             },
-            trial: Some(trial.clone()),
+            local: Some(local),
             problems: shared.problems.clone(),
         };
         guards.spawn(commands.run());
-        Ok(RestHandle { inbox, quarantine, trial, end, serving })
+        Ok(RestHandle { inbox, quarantine, end, serving })
     }
 }
 

@@ -5,7 +5,6 @@ pub mod owned;
 pub mod programs;
 pub mod sandbox;
 pub mod source;
-pub mod trial;
 
 use matriarch_config::SwitchoverOffer;
 use std::collections::BTreeMap;
@@ -559,7 +558,7 @@ pub fn hba_refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<Stri
 }
 
 /// The source addresses of connections from this host to its own server.
-fn login_sources(host: &str, port: u16) -> Vec<IpAddr> {
+pub(crate) fn login_sources(host: &str, port: u16) -> Vec<IpAddr> {
     let from = |to: std::net::SocketAddr| {
         let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
         // This does not send anything.

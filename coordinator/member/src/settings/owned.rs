@@ -76,7 +76,7 @@ pub fn note_original(dcs: &mut Value, source: &Repository, stanza: &str) {
 
 /// Returns why a copy must not have these settings. Its timeline would become the newest one of the original's archive,
 /// and a restore of the original would then get the data of the copy.
-pub(super) fn original_overwritten(dcs: &Value, scope: &str) -> Option<String> {
+pub(crate) fn original_overwritten(dcs: &Value, scope: &str) -> Option<String> {
     let original = dcs.get(COPY_OF)?.as_array()?;
     let place = backup_places(dcs, scope).into_iter().find(|place| original.iter().any(|it| it == place))?;
     let (repository, _) = place.rsplit_once(' ')?;

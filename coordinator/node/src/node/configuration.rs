@@ -9,7 +9,7 @@ use matriarch_api::problem::Kind;
 use matriarch_config::{NodeConfig, SettingsRole, StoreConfig};
 use matriarch_core::Task;
 use matriarch_core::sync::standby_names;
-use matriarch_dcs::Moment;
+use matriarch_dcs::{AppliedSettings, Moment, Revision};
 use matriarch_member::settings::source::ConfigSource;
 use matriarch_member::settings::{Settings, role_of_standby, source};
 use matriarch_os::systemd::{
@@ -43,6 +43,10 @@ pub struct Configuration {
     pub source: ConfigSource,
     /// The cluster settings, as last read from the store.
     pub document: Option<Value>,
+    /// Their mod revision.
+    pub revision: Revision,
+    /// What the record of this member says about them.
+    pub applied: AppliedSettings,
     /// The last warnings about the cluster settings.
     pub warnings: Vec<matriarch_config::Problem>,
     /// The settings changed: update the configuration files and the lease.
@@ -81,6 +85,8 @@ impl Configuration {
             // Without the settings of the cluster, this waits until the store has them.
             must_apply: document.is_some(),
             document,
+            revision: Revision::default(),
+            applied: AppliedSettings::default(),
             program: settings.paths.program("postgres"),
             settings,
             source,
@@ -338,6 +344,13 @@ impl Node {
                 self.config.pending_check_at = now + PENDING_CHECK_INTERVAL;
             }
         }
+    }
+
+    /// Returns when the restarts that the last reload needs are read, if that is still to come.
+    pub(crate) fn reload_ends(&self) -> Option<Moment> {
+        let (end, instance) = (self.config.reloaded_at + RELOAD_TIME, &self.postgres.instance);
+        let answers = instance.session().is_some() && instance.last_status().is_some();
+        (self.config.pending_check_at == end && answers).then_some(end)
     }
 
     /// Returns true from a change of the settings until the member record shows which of them wait for a restart.

@@ -350,10 +350,9 @@ impl Node {
     /// stays.
     fn load_cluster_settings(&mut self) {
         let view = self.store.watched.borrow_and_update().view.clone();
-        let Some(document) = view.as_ref().and_then(|view| view.config.as_ref()).map(|config| &config.value)
-        else {
-            return;
-        };
+        let Some(config) = view.as_ref().and_then(|view| view.config.as_ref()) else { return };
+        let document = &config.value;
+        self.config.revision = config.revision;
         if self.config.document.as_ref() == Some(document)
             && self.config.settings.cluster.document == *document
         {

@@ -40,6 +40,7 @@ impl Node {
         // A decision that is due within the interval needs no other cycle before it.
         let now = Moment::now();
         let next = if self.wakeup.at <= now + interval { self.wakeup.at } else { now.add_aligned(interval) };
+        let next = self.reload_ends().filter(|end| *end > now).map_or(next, |end| next.min(end));
         self.lease.state.borrow().leading().map_or(next, |held| next.min(held.soft))
     }
 
@@ -51,7 +52,11 @@ impl Node {
     /// Returns true if a running leader has nothing new to decide.
     pub(crate) fn quick_check(&mut self) -> bool {
         let leads = self.lease.state.borrow().leading().is_some();
-        if !leads || self.commits_wait() || !self.postgres.instance.quick_check(&self.config.settings) {
+        if !leads
+            || self.commits_wait()
+            || self.reload_ends().is_some()
+            || !self.postgres.instance.quick_check(&self.config.settings)
+        {
             return false;
         }
         self.lease.flags.note_cycle();

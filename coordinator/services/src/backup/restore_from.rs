@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::backups::BackupCatalog;
+use matriarch_api::user_time::{self, Direction};
 use matriarch_api::wall_clock::unix_time;
 use matriarch_config::{NewNode, Repository, repository_option};
 use matriarch_data_dir::{device_of, free_space, is_empty};
@@ -33,7 +34,7 @@ pub struct RestoreFromArgs {
     /// With --restore-from: replace the lost cluster, with its backups, pools and alerts [default: make a copy]
     #[arg(long, requires = "restore_from")]
     replace: bool,
-    /// With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]
+    /// With --restore-from: a time, an LSN or point:NAME [default: the end of the archive]
     #[arg(long, requires = "restore_from", value_name = "TARGET")]
     to: Option<String>,
     /// With --restore-from: begin with this backup [default: the newest one before the target]
@@ -59,6 +60,26 @@ fn repository(text: &str) -> Result<Repository, String> {
 }
 
 impl RestoreFromArgs {
+    /// Reads the times among the options, and prints how it has understood them.
+    ///
+    /// # Errors
+    /// If one is not a time.
+    pub fn with_times_read(&self) -> anyhow::Result<Self> {
+        let (mut read, now) = (self.clone(), user_time::now());
+        if let Some(to) = &mut read.to {
+            let (target, understood) = user_time::restore_target(to, &now)?;
+            understood.iter().for_each(|line| eprintln!("{line}"));
+            *to = target;
+        }
+        if let Some(text) = &mut read.repository_time {
+            let time = user_time::read(text, Direction::Past, &now)?;
+            eprintln!("{}", user_time::understood(text, &time));
+            // pgBackRest takes no fraction of a second.
+            *text = time.timestamp().strftime("%Y-%m-%d %H:%M:%S+00").to_string();
+        }
+        Ok(read)
+    }
+
     /// Returns the settings of pgBackRest for the restore into `data_dir`.
     ///
     /// # Errors
@@ -156,15 +177,7 @@ impl RestoreFromArgs {
         let mut postgresql = json!({"authentication": {
             "superuser": {"username": saved.superuser}, "replication": {"username": saved.replication},
         }});
-        let rules = Value::from(hba_rules(&saved, node));
-        let own_rules = match dcs.pointer_mut("/postgresql/pg_hba") {
-            Some(shared) => {
-                *shared = rules;
-                Value::Null
-            }
-            None => rules,
-        };
-        set(&mut postgresql, &["pg_hba"], own_rules);
+        set(&mut dcs, &["postgresql", "pg_hba"], hba_rules(&saved, node).into());
         if let Some(place) = wal_dir {
             set(&mut postgresql, &["basebackup"], json!([{"waldir": place}]));
         }
@@ -315,14 +328,14 @@ fn describe_access(dcs: &Value, saved: &SavedSettings) {
     eprintln!("the repository does not have matriarch.users: add them to the file of each node again");
 }
 
-/// Sets a value below these keys. Null removes it, except from `pg_hba`, where it removes the generated rules.
+/// Sets a value below these keys. Null removes it.
 fn set(document: &mut Value, keys: &[&str], value: Value) {
     let Some((key, rest)) = keys.split_first() else { return *document = value };
     if !document.is_object() {
         *document = Map::new().into();
     }
     let Some(section) = document.as_object_mut() else { return };
-    if rest.is_empty() && value.is_null() && *key != "pg_hba" {
+    if rest.is_empty() && value.is_null() {
         section.remove(*key);
     } else {
         set(section.entry(*key).or_insert(Value::Null), rest, value);

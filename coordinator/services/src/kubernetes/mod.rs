@@ -1,6 +1,7 @@
 //! Points the Services of a StatefulSet at the right pods, and removes the members that were scaled down. No election
 //! depends on the Kubernetes API (docs/src/decisions/0158-kubernetes.md).
 
+pub mod helm;
 pub mod secrets;
 
 use std::convert::Infallible;

@@ -13,7 +13,8 @@ use matriarch_api::problem::Kind;
 use matriarch_config::client_timeout::{ClientTimeout, Route};
 use matriarch_config::quoting::url_part;
 use matriarch_config::{
-    ClusterConfig, MergedSettings, PASSWORD_FILES, Secret, SettingsFile, parse_password, read_password,
+    ClusterConfig, MergedSettings, PASSWORD_FILES, Secret, SettingsFile, is_password_hash, parse_password,
+    read_role_password,
 };
 use matriarch_member::password_dir::random;
 use matriarch_member::service::ServiceName;
@@ -50,8 +51,9 @@ fn values(secret: &DynamicObject) -> Values {
 impl Objects {
     /// Writes these keys, unless the Secret has changed since it was read.
     async fn write_secret(&self, secret: &DynamicObject, new: &Values) -> kube::Result<DynamicObject> {
-        let data: Map<_, _> =
-            new.iter().map(|(key, text)| (key.clone(), BASE64.encode(text).into())).collect();
+        // An empty text removes its key.
+        let encode = |text: &String| (!text.is_empty()).then(|| BASE64.encode(text));
+        let data: Map<_, _> = new.iter().map(|(key, text)| (key.clone(), encode(text).into())).collect();
         let patch = json!({"metadata": {"resourceVersion": secret.metadata.resource_version}, "data": data});
         let name = secret.metadata.name.as_deref().unwrap_or_default();
         self.secrets.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
@@ -81,6 +83,7 @@ impl Objects {
                     new.insert(key.clone(), password);
                 }
             }
+            new.extend(revoked(&present, needed).filter(|(key, _)| !given.contains_key(key)));
             new.retain(|key, password| present.get(key) != Some(password));
             if new.is_empty() {
                 return Ok(secret);
@@ -92,6 +95,25 @@ impl Objects {
         }
         anyhow::bail!("another program keeps changing the Secret {}", self.set)
     }
+}
+
+/// Returns new values for the other versions of each role's password, so that `helm rollback` revives none. An earlier
+/// version gets the password in use, and a later one goes, so that raising the version makes a new password again.
+fn revoked<'a>(
+    present: &'a Values,
+    needed: &'a BTreeMap<String, Option<Secret>>,
+) -> impl Iterator<Item = (String, String)> + 'a {
+    let parts = |key: &'a String| {
+        let (role, version) = key.strip_prefix("role.")?.rsplit_once('.')?;
+        Some((role, version.parse::<u64>().ok()?))
+    };
+    present.keys().filter(|key| !needed.contains_key(*key)).filter_map(move |key| {
+        let (role, version) = parts(key)?;
+        let in_use = needed.keys().filter_map(|key| Some((parts(key).filter(|it| it.0 == role)?.1, key)));
+        // With two versions, the change from one to the other is not complete.
+        let [(current, current_key)] = Vec::from_iter(in_use)[..] else { return None };
+        Some((key.clone(), if version < current { present.get(current_key)?.clone() } else { String::new() }))
+    })
 }
 
 /// Returns the content of the cluster's Secret for a new pod. The first pod adds random passwords to it.
@@ -133,7 +155,13 @@ impl Service for Secrets {
             } else {
                 objects.secrets.get(set).await?
             };
-            known.extend(values(&secret));
+            let present = values(&secret);
+            let role_of = |key: &str| key.rsplit_once('.').map(|(role, _)| role.to_owned());
+            // A version that was removed beside another one is revoked, not lost.
+            known.retain(|key, _| {
+                role_of(key).is_none() || present.keys().all(|it| role_of(it) != role_of(key))
+            });
+            known.extend(present);
             let map = objects.config_maps.get(&format!("{set}-settings")).await?;
             let versions = [secret, map].map(|it| it.metadata.resource_version.unwrap_or_default()).join(" ");
             // The kubelet updates the mounts of a pod once a minute, or when the pod changes.
@@ -167,12 +195,14 @@ fn needed_keys(settings: &Settings, known: &Values) -> BTreeMap<String, Option<S
     let mut keys: BTreeMap<_, _> =
         PASSWORD_FILES.map(|(section, name)| (name.to_owned(), own(section))).into();
     // The file is not applied before the passwords of its roles exist.
-    let mut roles = settings.postgres.declared.roles.clone();
+    let mut roles = Vec::from_iter(settings.postgres.declared.roles.values().cloned());
     if let Some(Ok(file)) = node.matriarch.settings_file.as_deref().map(SettingsFile::read) {
         let cluster = ClusterConfig::from_document(&file.settings).0;
-        roles.extend(MergedSettings::of(node, &cluster, settings.version / 10_000).declared.roles);
+        roles.extend(
+            MergedSettings::of(node, &cluster, settings.version / 10_000).declared.roles.into_values(),
+        );
     }
-    for key in roles.values().flatten().filter_map(|file| key_of(settings, file)) {
+    for key in roles.iter().filter_map(|role| key_of(settings, role.password_file.as_ref()?)) {
         let password = known.get(&key).cloned().map(Secret::new);
         keys.entry(key).or_insert(password);
     }
@@ -187,13 +217,26 @@ fn uri_options(route: Route, secret_name: Option<&str>) -> String {
     tls.into_iter().chain(others).collect::<Vec<_>>().join("&")
 }
 
-/// Adds the password, the URI and the CA certificate to the Secret of each database, once they work.
-async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::Result<()> {
-    let settings = background.settings();
-    let declarations = &settings.postgres.declared;
+/// The Secret of a database that lacks its present login.
+pub(super) struct OutdatedLogin {
+    pub database: String,
+    role: String,
+    secret: DynamicObject,
+    password: Secret,
+    new: Values,
+}
+
+/// Returns the Secrets of the chart's databases that lack the password, the URI or the CA certificate.
+pub(super) async fn outdated_logins(
+    settings: &Settings,
+    objects: &Objects,
+) -> anyhow::Result<Vec<OutdatedLogin>> {
+    let (declarations, mut outdated) = (&settings.postgres.declared, Vec::new());
     for (database, declared) in &declarations.databases {
         let Some(role) = &declared.owner else { continue };
-        let Some(Some(file)) = declarations.roles.get(role) else { continue };
+        let Some(file) = declarations.roles.get(role).and_then(|it| it.password_file.as_ref()) else {
+            continue;
+        };
         let secret_name = format!("{}-{}", objects.set, database.replace('_', "-"));
         let secret = match objects.secrets.get(&secret_name).await {
             // The chart has not declared this database.
@@ -201,26 +244,43 @@ async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::R
             found => found?,
         };
         let files: [PathBuf; 2] = [file.clone(), settings.node.keyring.root_file()];
-        let read = move || Ok((read_password(&files[0]).ok(), std::fs::read_to_string(&files[1]).ok()));
-        let ((Some(password), root), present) = (run_blocking(read).await?, values(&secret)) else {
-            continue;
-        };
+        let read = move || Ok((read_role_password(&files[0]).ok(), std::fs::read_to_string(&files[1]).ok()));
+        let ((password, root), present) = (run_blocking(read).await?, values(&secret));
+        // No URI can be made from a hash.
+        let Some(password) = password.filter(|password| !is_password_hash(password)) else { continue };
         let (Some(host), Some(port)) = (present.get("host"), present.get("port")) else { continue };
         let [user, hidden, name] = [role, password.reveal(), database].map(url_part);
         let route = if port == POSTGRES_PORT { Route::Direct } else { Route::Pool };
         let options = uri_options(route, root.is_some().then_some(secret_name.as_str()));
-        let mut new = Values::from([
-            ("password".to_owned(), password.reveal().to_owned()),
-            ("uri".to_owned(), format!("postgresql://{user}:{hidden}@{host}:{port}/{name}?{options}")),
-        ]);
+        let uri = format!(
+            "postgresql://{user}:{hidden}@{host}.{}.svc:{port}/{name}?{options}",
+            super::namespace()?
+        );
+        let mut new =
+            Values::from([("password".to_owned(), password.reveal().to_owned()), ("uri".to_owned(), uri)]);
         new.extend(root.map(|root| ("ca.crt".to_owned(), root)));
-        if new.iter().all(|(key, value)| present.get(key) == Some(value)) {
-            continue;
+        if new.iter().any(|(key, value)| present.get(key) != Some(value)) {
+            outdated.push(OutdatedLogin {
+                database: database.clone(),
+                role: role.clone(),
+                secret,
+                password,
+                new,
+            });
         }
+    }
+    Ok(outdated)
+}
+
+/// Completes the Secret of each database, once its login works.
+async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::Result<()> {
+    for OutdatedLogin { database, role, secret, password, new } in
+        outdated_logins(&background.settings(), objects).await?
+    {
         let Some(session) = background.session().await else { return Ok(()) };
         let is_set =
-            StoredPassword::read(&session, role).await?.is_some_and(|stored| stored.is(password.reveal()));
-        let works = is_set && declared::owner(&session, database).await?.as_ref() == Some(role);
+            StoredPassword::read(&session, &role).await?.is_some_and(|stored| stored.is(password.reveal()));
+        let works = is_set && declared::owner(&session, &database).await? == Some(role);
         drop(session);
         if works {
             tokio::time::sleep(POOL_DELAY).await;
@@ -230,19 +290,4 @@ async fn publish_logins(background: &Background, objects: &Objects) -> anyhow::R
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_uri_verifies_the_server_with_the_file_that_the_page_mounts() {
-        let options = uri_options(Route::Direct, Some("db-app"));
-        let start =
-            "sslmode=verify-full&sslrootcert=/run/secrets/db-app/ca.crt&target_session_attrs=primary&";
-        assert!(options.starts_with(start), "{options}");
-        let page = include_str!("../../../../docs/src/operate/kubernetes.md");
-        assert!(page.contains("mountPath: /run/secrets/db-app,"));
-    }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use matriarch_api::change::log::Author;
 use matriarch_api::problem::{Finding, Kind};
 use matriarch_api::verdict::Verdict;
 use matriarch_api::wall_clock;
@@ -111,6 +112,7 @@ impl Background {
         let record = record.map_err(anyhow::Error::msg)?;
         if self.dcs.write_operation(&record, guard, None).await? {
             tracing::info!("a restart is pending: a rolling restart begins, for {}", record.asked_by);
+            self.calls.post(Author { user: record.asked_by, command: "restart".to_owned() });
         }
         Ok(())
     }

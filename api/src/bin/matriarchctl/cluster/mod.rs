@@ -1,5 +1,6 @@
 //! Connects to a cluster: to its store, and to the REST API of its members.
 
+pub(crate) mod change_settings;
 pub(crate) mod from_members;
 pub(crate) mod input_file;
 pub(crate) mod members;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use http::Method;
 use matriarch_api::call::{RequestType, RestCall};
+use matriarch_api::change::log::{self, Author};
 use matriarch_config::ClusterModes;
 use matriarch_dcs::{
     ClusterKeys, ClusterView, Dcs, Failover, HistoryRow, Initialize, Moment, Revision, StoreMember,
@@ -149,6 +151,11 @@ impl ClusterSnapshot {
             .context("the store cannot be read, so it is not known if there is a request")?;
         Ok(view.failover.as_ref().map(|failover| failover.revision))
     }
+}
+
+/// Returns the author of a command that writes into the store itself.
+pub fn author(command: &str) -> Author {
+    Author { user: format!("{} (directly in the store)", settings::user()), command: command.to_owned() }
 }
 
 fn is_recent(store_failed_at: Moment) -> bool {
@@ -442,13 +449,11 @@ impl ClusterAccess {
         }
     }
 
-    /// Writes the dynamic configuration if it still has `revision`. Returns false if it was
-    /// changed.
-    ///
-    /// # Errors
-    /// If the store does not answer.
-    pub async fn write_settings(&self, document: &Value, revision: Revision) -> anyhow::Result<bool> {
-        Ok(self.store.write_config(document, Some(revision)).await?)
+    /// Puts a command that no member has executed on the list of changes.
+    pub async fn record(&self, command: &str) {
+        if let Err(error) = log::note(&self.store, Some(&author(command))).await {
+            note(format!("this command is not on the list of changes: {error}"));
+        }
     }
 
     /// Writes a request for a switchover or failover into the store.
@@ -457,6 +462,7 @@ impl ClusterAccess {
     /// If the store does not answer.
     pub async fn request_failover(&self, request: &Failover) -> anyhow::Result<()> {
         self.store.write_failover(request, None).await?;
+        self.record("switchover or failover").await;
         Ok(())
     }
 

@@ -91,6 +91,11 @@ pub enum RestError {
 pub struct MemberClient(RestClient);
 
 impl MemberClient {
+    /// Returns the client below it.
+    pub const fn client(&self) -> &RestClient {
+        &self.0
+    }
+
     /// Creates the client.
     ///
     /// # Errors

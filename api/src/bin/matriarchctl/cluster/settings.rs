@@ -40,6 +40,11 @@ pub struct CtlSource {
 }
 
 impl CtlSource {
+    /// Returns the file of the node on this host.
+    pub fn node_file(&self) -> PathBuf {
+        self.file.clone().unwrap_or_else(|| matriarch_config::NODE_FILE.into())
+    }
+
     /// Reads the configuration.
     ///
     /// # Errors
@@ -141,5 +146,14 @@ fn client(config: &CtlConfig, insecure: bool) -> ClientSettings {
             password: ctl.keyfile_password.clone(),
             verify,
         },
+        user: Some(user()),
     }
+}
+
+/// Returns the person who runs this command, also below `sudo`.
+pub fn user() -> String {
+    std::env::var("SUDO_USER")
+        .ok()
+        .or_else(|| whoami::username().ok())
+        .unwrap_or_else(|| "unknown".to_owned())
 }

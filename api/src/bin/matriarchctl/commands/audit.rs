@@ -86,6 +86,9 @@ async fn list(access: &ClusterAccess, names: &[String], format: OutputFormat) ->
     let title = format!(" Cluster: {} ({}) ", access.cluster(), seen.member_list.identity);
     let columns = ["At", "Member", "Act", "Who", "What", "Why", "Outcome"].map(str::to_owned).to_vec();
     say(OutputTable { title, columns, rows: rows.collect(), sparse: false }.write(format, "\t"))?;
+    if format == OutputFormat::Pretty {
+        note("Who has changed the settings, restarted or restored is in matriarchctl changes.");
+    }
     tally.end()
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Subcommand;
 use futures::future::join_all;
+use matriarch_api::change::verdict::ChangeState;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
 use matriarch_config::PoolMode;
 use matriarch_config::client_timeout::Route;
@@ -69,8 +70,12 @@ pub async fn database(settings: &CtlSettings, command: &DatabaseCommand) -> anyh
         secret: Some(postgres_protocol::password::scram_sha_256(password.as_bytes())),
         replaces_password: *new_password,
     };
-    let AddedDatabase { has_new_password } =
+    let AddedDatabase { has_new_password, verdict } =
         access.send(leader, &ADD_DATABASE, &request, TIMEOUT).await?.unless_refused()?.document()?;
+    // The URI must be printed in any case, because the password is nowhere else.
+    if verdict.state != ChangeState::Applied {
+        note(format!("Warning: {}", verdict.text));
+    }
     // The members of a new cluster may have started their pools meanwhile.
     let seen = access.read_state().await.unwrap_or(seen);
     let wants_pool = pool.unwrap_or_else(|| seen.pool_mode(name)) == PoolMode::Transaction;

@@ -4,22 +4,21 @@
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, bail};
-use http::Method;
-use matriarch_config::{ClusterConfig, patch, yaml};
-use matriarch_dcs::Revision;
+use matriarch_api::change::log::ChangeLog;
+use matriarch_api::change::{IfIgnored, check};
+use matriarch_config::change::edit;
+use matriarch_config::{patch, text_file, yaml};
 use serde_json::{Map, Value};
 
 use crate::cli::EditConfigArgs;
-use crate::cluster::members::leader_first;
-use crate::cluster::{ClusterAccess, input_file, select};
+use crate::cluster::{ClusterAccess, change_settings};
 use crate::output::prompt::say;
 use crate::output::{prompt, report};
 
-/// Timeout for a member to test new settings with its PostgreSQL.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+const UNREADABLE: &str =
+    "the settings in the store cannot be read: write them anew with edit-config --replace FILE";
 
 /// `show-config`.
 ///
@@ -27,6 +26,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// If the store cannot be read.
 pub async fn show(access: &ClusterAccess) -> anyhow::Result<()> {
     match access.settings_document().await? {
+        Some(document) if !document.is_object() => bail!("{UNREADABLE}"),
         Some(document) => report::result(|| document.clone(), yaml(&document)),
         None => bail!(
             "cluster {} has no settings in the store: it was never bootstrapped, or its name is wrong",
@@ -48,9 +48,13 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
         );
     };
     let before = config.value;
-    let mut after = match changed(&before, args)? {
-        Some(after) => after,
-        None => in_editor(&before, access.cluster())?,
+    if !before.is_object() && args.replace.is_none() {
+        bail!("{UNREADABLE}");
+    }
+    let after = match (args.before, changed(&before, args)?) {
+        (Some(number), _) => ChangeLog::read(access.store()).await?.settings_before(number, &before)?,
+        (None, Some(after)) => after,
+        (None, None) => in_editor(&before, access.cluster())?,
     };
     if !after.is_object() {
         bail!("settings are a YAML mapping such as \"ttl: 30\": nothing was changed");
@@ -58,19 +62,7 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
     if before == after {
         return if args.quiet { Ok(()) } else { say("Not changed") };
     }
-    if let Some(refusal) = matriarch_api::keeps_protection(&view, &after) {
-        bail!("{refusal}");
-    }
-    let problem = ClusterConfig::new_problem(&before, &after)
-        .or_else(|| matriarch_api::exceeds_pgbouncer(&view, &after));
-    if let Some(problem) = problem.or_else(|| matriarch_api::exceeds_memory(&view, &after)) {
-        bail!("{problem}");
-    }
-    for (name, suggestion) in mistyped(&before, &after) {
-        prompt::note(format!(
-            "Postgres has no parameter {name}, so members ignore it: did you mean {suggestion}?"
-        ));
-    }
+    check::check(&view, &after, IfIgnored::Refuse)?;
     if !args.quiet {
         show_difference(&yaml(&before), &yaml(&after))?;
     }
@@ -81,47 +73,11 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
     if !args.force.force && !prompt::confirm("Apply these changes?")? {
         bail!("nothing was changed");
     }
-    if !through_a_member(access, &after, config.revision).await? {
-        matriarch_api::record_promotion(&view, &mut after);
-        if !access.write_settings(&after, config.revision).await? {
-            bail!("Config modification aborted due to concurrent changes: look at show-config and try again");
-        }
-    }
-    say("Configuration changed")
-}
-
-/// Writes the settings through a member, which first tests them with its PostgreSQL, refuses invalid
-/// ones, and logs who has changed them. Returns false if no member can write.
-async fn through_a_member(access: &ClusterAccess, after: &Value, revision: Revision) -> anyhow::Result<bool> {
-    let current = access.view().await?.config.map(|config| config.revision);
-    if current != Some(revision) {
-        return Ok(false);
-    }
-    let seen = access.read_state().await?;
-    for member in leader_first(&seen) {
-        let Ok(url) = select::api_url(member) else { continue };
-        match access.rest().ask(url, Method::PUT, "config", Some(after), TEST_TIMEOUT).await {
-            Ok(answer) if answer.code == 200 => return Ok(true),
-            Ok(answer) if answer.code < 500 => {
-                let why = answer.body.trim().trim_end_matches("; nothing was changed");
-                bail!("{why}{}; nothing was changed", answer.advice())
-            }
-            // It has no access to the store at the moment.
-            Ok(_) | Err(_) => {}
-        }
-    }
-    Ok(false)
-}
-
-/// Returns new parameters that PostgreSQL does not know, with the probably correct name.
-fn mistyped<'a>(before: &Value, after: &'a Value) -> Vec<(&'a str, &'static str)> {
-    let parameters =
-        |document: &'a Value| document.pointer("/postgresql/parameters").and_then(Value::as_object);
-    let is_new =
-        |name: &str| before.pointer("/postgresql/parameters").and_then(|known| known.get(name)).is_none();
-    let new =
-        parameters(after).into_iter().flatten().map(|(name, _)| name.as_str()).filter(|name| is_new(name));
-    new.filter_map(|name| Some((name, matriarch_config::postgres_parameters::similar_name(name)?))).collect()
+    let command =
+        args.before.map_or_else(|| "edit-config".to_owned(), |it| format!("edit-config --before {it}"));
+    let verdict = change_settings::send(access, &view, after, &command).await?;
+    say("Configuration changed")?;
+    change_settings::tell(&verdict, args.detailed_exit_code)
 }
 
 /// Applies the command line options to the settings. Returns `None` if there are no such options.
@@ -142,62 +98,25 @@ fn changed(before: &Value, args: &EditConfigArgs) -> anyhow::Result<Option<Value
         let Some((path, text)) = pair.split_once('=') else {
             bail!("Invalid parameter setting {pair}: write it as key=value");
         };
-        let value = parse(text).with_context(|| {
-            format!(
-                "the value of {0} is not YAML; put strings in quotes, as in -s '{0}=\"TEXT\"'",
-                path.trim()
-            )
+        let (path, document) = (path.trim(), after.get_or_insert_with(|| before.clone()));
+        edit::set(document, path, text).with_context(|| {
+            format!("the value of {path} is not YAML; put strings in quotes, as in -s '{path}=\"TEXT\"'")
         })?;
-        let keys: Vec<&str> = path.trim().split('.').collect();
-        let document = after.get_or_insert_with(|| before.clone());
-        put(document, &keys, value, &[]);
     }
     Ok(after)
 }
 
-/// Sets the value at a path. null removes it, and also sections that become empty.
-fn put(section: &mut Value, path: &[&str], value: Value, parent_path: &[&str]) {
-    // Names of PostgreSQL parameters can contain dots.
-    let joined = (parent_path == ["postgresql", "parameters"]).then(|| path.join("."));
-    let (key, rest) = match (&joined, path) {
-        (Some(name), _) => (name.as_str(), [].as_slice()),
-        (None, [key, rest @ ..]) => (*key, rest),
-        (None, []) => return,
-    };
-    if !section.is_object() {
-        *section = Value::Object(Map::new());
-    }
-    let Some(fields) = section.as_object_mut() else { return };
-    if rest.is_empty() {
-        if value.is_null() {
-            fields.remove(key);
-        } else {
-            fields.insert(key.to_owned(), value);
-        }
-        return;
-    }
-    let inner = fields.entry(key).or_insert_with(|| Value::Object(Map::new()));
-    let inner_path: Vec<&str> = parent_path.iter().copied().chain([key]).collect();
-    put(inner, rest, value, &inner_path);
-    if inner.as_object().is_some_and(Map::is_empty) {
-        fields.remove(key);
-    }
-}
-
 fn read_file(file: &str) -> anyhow::Result<Value> {
-    let value = parse(&input_file::read(Path::new(file))?).with_context(|| format!("{file} is not YAML"))?;
+    let text = if file == "-" {
+        text_file::read_from(std::io::stdin().lock())
+    } else {
+        text_file::read(file.as_ref())
+    };
+    let value = edit::read_patch(&text.with_context(|| format!("{file} cannot be read"))?, file)?;
     if !value.is_object() {
         bail!("{file} holds no settings: they are a YAML mapping such as \"ttl: 30\"");
     }
     Ok(value)
-}
-
-/// Reads a YAML value. An empty text is null.
-fn parse(text: &str) -> anyhow::Result<Value> {
-    if text.trim().is_empty() {
-        return Ok(Value::Null);
-    }
-    Ok(matriarch_config::yaml_value(text)?)
 }
 
 fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
@@ -217,15 +136,15 @@ fn in_editor(before: &Value, cluster: &str) -> anyhow::Result<Value> {
         .with_context(|| format!("{} cannot be written", path.display()))?;
     drop(file);
     let edited = choices.into_iter().find_map(|editor| run_editor(&editor, &path));
-    let text = std::fs::read_to_string(&path);
+    let text = text_file::read(&path);
     let _ = std::fs::remove_file(&path);
     match edited {
         None => bail!("no editor was found: set EDITOR, or use --set, --pg, --apply or --replace"),
         Some(Ok(())) => {}
         Some(Err(error)) => return Err(error.context("nothing was changed")),
     }
-    parse(&text.with_context(|| format!("{} cannot be read back", path.display()))?)
-        .context("the edited text is not valid YAML, so nothing was changed")
+    edit::read_patch(&text.with_context(|| format!("{} cannot be read back", path.display()))?, "text")
+        .context("the edited text cannot be used, so nothing was changed")
 }
 
 /// Runs the editor. Returns `None` if it is not installed.
@@ -270,16 +189,25 @@ mod tests {
 
     use super::*;
 
+    fn parse(text: &str) -> anyhow::Result<Value> {
+        Ok(edit::read_patch(text, "text")?)
+    }
+
     /// P175: paths with dots create sections, null removes them, and parameter names keep their
     /// dots.
     #[test]
     fn values_are_put_at_paths() {
         let mut document = json!({"ttl": 30, "postgresql": {"parameters": {"a.b": 1}}, "x": {"y": {"z": 1}}});
-        put(&mut document, &["ttl"], json!(20), &[]);
-        put(&mut document, &["postgresql", "parameters", "c", "d"], json!("on"), &[]);
-        put(&mut document, &["postgresql", "parameters", "a", "b"], Value::Null, &[]);
-        put(&mut document, &["x", "y", "z"], Value::Null, &[]);
-        put(&mut document, &["new", "deep"], json!([1]), &[]);
+        let pairs = [
+            ("ttl", "20"),
+            ("postgresql.parameters.c.d", "'on'"),
+            ("postgresql.parameters.a.b", ""),
+            ("x.y.z", "null"),
+            ("new.deep", "[1]"),
+        ];
+        for (path, text) in pairs {
+            edit::set(&mut document, path, text).unwrap();
+        }
         assert_eq!(
             document,
             json!({"ttl": 20, "postgresql": {"parameters": {"c.d": "on"}}, "new": {"deep": [1]}})

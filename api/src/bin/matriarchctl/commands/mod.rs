@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod backup;
+mod changes;
 mod cluster_switchover;
 pub(crate) mod connection_string;
 pub(crate) mod credentials;
@@ -15,6 +16,7 @@ pub(crate) mod list;
 pub(crate) mod list_rows;
 pub(crate) mod maintenance;
 pub(crate) mod member;
+mod move_rules;
 pub(crate) mod operation;
 pub(crate) mod pause;
 pub(crate) mod quarantine;
@@ -22,6 +24,7 @@ pub(crate) mod query;
 pub(crate) mod remove;
 pub(crate) mod restart;
 pub(crate) mod restore;
+mod settings_file;
 pub(crate) mod standby_cluster;
 pub(crate) mod store;
 pub(crate) mod store_backup;
@@ -112,6 +115,21 @@ pub enum CtlCommand {
     },
     /// Change the settings of the whole cluster; opens $EDITOR if no change is given
     EditConfig(EditConfigArgs),
+    /// Show who has changed the settings, restarted, switched over or restored, and when
+    Changes {
+        #[command(flatten)]
+        cluster: ClusterArg,
+        /// Only this many of the last changes
+        #[arg(long, value_name = "COUNT")]
+        last: Option<usize>,
+    },
+    /// Test a settings file, or wait for the verdict on it
+    SettingsFile {
+        #[command(subcommand)]
+        verb: settings_file::SettingsFileCommand,
+    },
+    /// Move pg_hba and pg_ident from the file of this host's node into the settings of the cluster
+    MoveRules,
     /// Show the reason for each member's last decision, and what prevents it from becoming leader
     Why(WhyArgs),
     /// Make a healthy standby the leader, without losing data
@@ -255,6 +273,7 @@ pub fn only_prints(command: &CtlCommand) -> bool {
         | C::Haproxy(_)
         | C::Query(_)
         | C::ShowConfig { .. }
+        | C::Changes { .. }
         | C::Why(_)
         | C::Operation { cancel: false, .. }
         | C::Audit(_)
@@ -331,6 +350,11 @@ pub async fn run_command(settings: &CtlSettings, command: &CtlCommand) -> anyhow
         CtlCommand::Query(args) => query::query(&open(&args.cluster.cluster).await?, settings, args).await,
         CtlCommand::ShowConfig { cluster } => edit_config::show(&open(&cluster.cluster).await?).await,
         CtlCommand::EditConfig(args) => edit_config::edit(&open(&args.cluster.cluster).await?, args).await,
+        CtlCommand::Changes { cluster, last } => {
+            changes::changes(&open(&cluster.cluster).await?, *last).await
+        }
+        CtlCommand::SettingsFile { verb } => settings_file::settings_file(&open(&None).await?, verb).await,
+        CtlCommand::MoveRules => move_rules::move_rules(settings).await,
         CtlCommand::Why(args) if args.last.is_some() || args.since.is_some() => {
             why::history(&open(&args.cluster.cluster).await?, args).await
         }

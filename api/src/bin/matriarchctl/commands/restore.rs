@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use matriarch_api::backups::RestoredCopy;
 use matriarch_api::command::operation::OperationRequest;
+use matriarch_api::user_time::{self, utc};
 use matriarch_dcs::{Moment, Restore, RestoreSource, Work};
 use serde_json::json;
 
@@ -17,7 +16,7 @@ use crate::cluster::{ClusterAccess, members, select};
 use crate::commands::backup::{self, POLL_INTERVAL, PercentReport, WORK_TIMEOUT};
 use crate::commands::operation;
 use crate::output::prompt::{confirm, note, say};
-use crate::output::{report, time};
+use crate::output::report;
 
 /// `restore`.
 ///
@@ -103,7 +102,11 @@ async fn make_copy(
     let step = args.back.as_ref().or(args.forward.as_ref());
     let to = match (step, &args.to) {
         (Some(step), _) => Some(moved(&readable_copy(access, leader).await?, step, args.back.is_some())?),
-        (None, Some(to)) => Some(target(to, &TimeZone::system())?),
+        (None, Some(to)) => {
+            let (target, understood) = user_time::restore_target(to, &user_time::now())?;
+            understood.into_iter().for_each(note);
+            Some(target)
+        }
         (None, None) => None,
     };
     let request = matriarch_api::backups::RestoreRequest {
@@ -188,38 +191,6 @@ impl CopyReport {
     }
 }
 
-/// Writes a time in UTC, so that it means the same on the leader's host.
-fn utc(time: Timestamp) -> String {
-    time.strftime("%Y-%m-%d %H:%M:%S%.f+00").to_string()
-}
-
-/// Reads the target. A time without a zone is in `zone`. The leader checks if it can be reached.
-///
-/// # Errors
-/// If it is not a target, or a local time that does not exist exactly once.
-fn target(to: &str, zone: &TimeZone) -> anyhow::Result<String> {
-    if to == "latest" || to.starts_with("point:") || to.parse::<matriarch_dcs::Lsn>().is_ok() {
-        return Ok(to.to_owned());
-    }
-    let normalized = to.trim().replace('/', "-");
-    if normalized.parse::<Timestamp>().is_err()
-        && let Ok(local) = normalized.parse::<DateTime>()
-    {
-        let found = zone.to_ambiguous_timestamp(local);
-        let (earlier, later) = (found.earlier()?, found.later()?);
-        if earlier != later {
-            bail!(
-                "the clocks were changed at {to}, so this time is ambiguous: write {} or {}",
-                utc(earlier),
-                utc(later)
-            );
-        }
-        return Ok(utc(earlier));
-    }
-    let time = time::since(to).context("for another time zone add its offset, as in 2026-12-24 17:45+01")?;
-    Ok(utc(time))
-}
-
 /// Returns the time that is `step` before or after the target of the copy.
 fn moved(copy: &RestoredCopy, step: &str, is_back: bool) -> anyhow::Result<String> {
     let step = step.parse::<SignedDuration>().ok().filter(SignedDuration::is_positive);
@@ -233,23 +204,6 @@ fn moved(copy: &RestoredCopy, step: &str, is_back: bool) -> anyhow::Result<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_time_means_the_same_on_the_leader() {
-        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let read = |to: &str| target(to, &berlin).map_err(|error| format!("{error:#}"));
-        for same in ["0/3000060", "latest", "point:before upgrade"] {
-            assert_eq!(read(same).unwrap(), same);
-        }
-        for time in ["2024/12/24 17:45Z", "2024-12-24 18:45", "2024-12-24 12:45-05", "2024-12-24T23:15+05:30"]
-        {
-            assert_eq!(read(time).unwrap(), "2024-12-24 17:45:00+00", "{time}");
-        }
-        assert!(read("24/12/2024 17:45").unwrap_err().contains("write for example"));
-        assert!(read("2024-12-24 17:45 EST").unwrap_err().contains("add its offset"));
-        let twice = read("2024-10-27 02:30").unwrap_err();
-        assert!(twice.contains("2024-10-27 00:30:00+00 or 2024-10-27 01:30:00+00"), "{twice}");
-    }
 
     #[test]
     fn a_copy_moves_from_its_target_or_its_last_commit() {

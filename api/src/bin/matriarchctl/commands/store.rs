@@ -146,6 +146,7 @@ async fn new_secret(settings: &CtlSettings) -> anyhow::Result<()> {
     }
     let secret = matriarch_api::identity::new_secret().context("the system provides no random numbers")?;
     access.store().replace_secret(&secret).await?;
+    access.record("store new-secret").await;
     say(format!(
         "The members of {} have a new secret. The old one, in the file <data_dir>.secret of a removed host, no longer works",
         access.cluster()

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
         "Switchover and maintenance",
         "switchover failover restart upgrade reindex operation flush pause resume handover",
     ),
-    ("Configuration", "show-config edit-config reload"),
+    ("Configuration", "show-config edit-config changes settings-file move-rules reload"),
     ("Members and sites", "member reinit store pair-cluster demote-cluster promote-cluster remove"),
     ("Backup and recovery", "backup restore verify quarantine"),
     ("Security", "tls new-passwords hash-password approvals audit"),

@@ -1,13 +1,10 @@
 //! Reads and formats times for users.
 
 use anyhow::Context;
-use jiff::civil::{Date, DateTime};
 use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
-use matriarch_api::wall_clock::BadSchedule;
+use matriarch_api::user_time::{self, Direction, now};
 
-fn now() -> ZonedDateTime {
-    matriarch_api::wall_clock::now().to_zoned_datetime(TimeZone::system())
-}
+use crate::output::prompt::note;
 
 /// Returns the current local time. With `precise`, includes five digits of the second.
 #[must_use]
@@ -28,68 +25,30 @@ fn soon() -> ZonedDateTime {
     then.with().second(0).subsec_nanosecond(0).build().unwrap_or(then)
 }
 
-/// Reads the time for a scheduled action; `None` means now. Without a time zone, it is local.
-/// Without a date, it is today. The result is ISO 8601 with an offset.
+/// Reads the time for a scheduled action, and prints how it was understood. `None` means now. The result is ISO 8601
+/// with an offset.
+///
+/// # Errors
+/// If the text is not a time. An empty one is often a variable that a script has not set.
+pub fn scheduled(text: Option<&str>) -> anyhow::Result<Option<String>> {
+    let Some(text) = text.map(str::trim).filter(|text| *text != "now") else { return Ok(None) };
+    let time = read(text, Direction::Future)
+        .with_context(|| format!("Unable to parse scheduled timestamp ({text})"))?;
+    Ok(Some(iso(&time)))
+}
+
+/// Reads a time in the past, and prints how it was understood.
 ///
 /// # Errors
 /// If the text is not a time.
-pub fn scheduled(text: Option<&str>) -> anyhow::Result<Option<String>> {
-    let Some(text) = text.map(str::trim).filter(|text| !text.is_empty() && *text != "now") else {
-        return Ok(None);
-    };
-    let found = parse_date_time(text).or_else(|| parse_time_on(now().date(), text));
-    found.map(Some).with_context(|| {
-        format!(
-            "Unable to parse scheduled timestamp ({text}). It should be in an unambiguous format (e.g. ISO 8601): write for \
-             example {}",
-            iso(&soon())
-        )
-    })
-}
-
-/// Reads a time in the past: a time as for [`scheduled`], a time of day in the last 24 hours, or a
-/// duration.
-///
-/// # Errors
-/// If the text is not one of these.
 pub fn since(text: &str) -> anyhow::Result<Timestamp> {
-    let text = text.trim();
-    let now = now();
-    // "2 hours ago" is read as a negative duration, and means the same as "2 hours".
-    if let Ok(ago) = text.parse::<jiff::Span>()
-        && let Ok(then) = now.checked_sub(ago.abs())
-    {
-        return Ok(then.timestamp());
-    }
-    let read = |at: Option<String>| at?.parse::<Timestamp>().ok();
-    let days = [Some(now.date()), now.date().yesterday().ok()];
-    let mut times = days.into_iter().flatten().filter_map(|day| read(parse_time_on(day, text)));
-    let found = read(parse_date_time(text))
-        .or_else(|| read(parse_date_time(&text.replace('/', "-"))))
-        .or_else(|| times.find(|at| *at <= now.timestamp()));
-    found.with_context(|| {
-        format!(
-            "{text:?} is not a time: write for example 2026-11-20T22:00, 22:00, or how long ago, 90min or 12h"
-        )
-    })
+    Ok(read(text, Direction::Past)?.timestamp())
 }
 
-/// Reads a date with or without a time. Without a time zone, it is local. Returns ISO 8601 with an
-/// offset.
-fn parse_date_time(text: &str) -> Option<String> {
-    match matriarch_api::wall_clock::schedule(text) {
-        Ok((_, at)) => Some(at),
-        Err(BadSchedule::NoZone) => {
-            let at = text.parse::<DateTime>().ok()?;
-            TimeZone::system().to_zoned_datetime(at).ok().map(|at| iso(&at))
-        }
-        Err(BadSchedule::NotATime) => None,
-    }
-}
-
-/// Reads a time without a date, on `day`.
-fn parse_time_on(day: Date, text: &str) -> Option<String> {
-    parse_date_time(&format!("{day}T{text}"))
+fn read(text: &str, direction: Direction) -> anyhow::Result<ZonedDateTime> {
+    let time = user_time::read(text, direction, &now())?;
+    note(user_time::understood(text, &time));
+    Ok(time)
 }
 
 /// Converts a recorded time to local time with milliseconds. Returns other texts unchanged.
@@ -123,21 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_in_the_past_are_points_hours_or_ages() {
-        let now = matriarch_api::wall_clock::now();
-        for text in ["2026-11-20T09:04Z", "2026/11/20 09:04Z"] {
-            assert_eq!(since(text).unwrap().to_string(), "2026-11-20T09:04:00Z");
-        }
-        let ages = [("12h", 12), ("90min", 2), ("2 days", 48), ("2 hours ago", 2)];
-        for (text, hours) in ages.into_iter().chain([("00:00", 24), ("23:59", 24)]) {
-            let age = now.duration_since(since(text).unwrap());
-            assert!(age >= jiff::SignedDuration::ZERO - jiff::SignedDuration::from_secs(1), "{text}: {age}");
-            assert!(age <= jiff::SignedDuration::from_hours(hours + 1), "{text}: {age}");
-        }
-        let there =
-            TimeZone::system().to_zoned_datetime(jiff::civil::date(2026, 11, 20).at(22, 0, 0, 0)).unwrap();
-        assert_eq!(since("2026-11-20T22:00").unwrap(), there.timestamp(), "the day counts");
-        assert!(since("yesterdayish").unwrap_err().to_string().contains("how long ago"));
+    fn recorded_times_have_milliseconds() {
         assert!(local("2026-11-20T09:04:00.123456+00:00").ends_with(":00.123"));
     }
 
@@ -166,10 +111,8 @@ mod tests {
         assert!(scheduled(Some("10:00")).unwrap().unwrap().contains("T10:00:00"));
         assert!(scheduled(Some("22:00+02:00")).unwrap().unwrap().ends_with("T22:00:00+02:00"));
         assert!(scheduled(Some("22:00 UTC")).unwrap().unwrap().ends_with("T22:00:00+00:00"));
-        for wrong in ["tomorrow", "2026-11-20T22:00[Europe/Berlln]", "2026-11-20 22:00 CET", "22:00 CET"] {
-            let said = scheduled(Some(wrong)).unwrap_err().to_string();
-            let example = said.rsplit(' ').next().unwrap();
-            assert!(scheduled(Some(example)).is_ok(), "{said}");
+        for wrong in ["tomorrow", "2026-11-20T22:00[Europe/Berlln]", "2026-11-20 22:00 XYZ", "", " "] {
+            scheduled(Some(wrong)).unwrap_err();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Publishes the member record, the leader's status, and the node's status for REST. Records are
 //! written when they change. Positions are written at most once per `loop_wait`.
 
+mod applied;
 pub(crate) mod documents;
 mod last_writes;
 mod library;
@@ -74,6 +75,7 @@ impl Node {
             // Let an older write end first. Otherwise the last record is left out, and the store still says "running".
             self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
         }
+        self.note_applied_settings();
         self.write_member(&status, &lease);
         self.end_failsafe(self.store.watched.borrow().reachable && !lease.silent);
         self.write_record(&lease);
@@ -201,6 +203,7 @@ impl Node {
                 pool_waits: Default::default(),
                 behind_since: None,
                 warmth: None,
+                access_rules: None,
             },
             lease: lease.leading().map(|held| LeaseStatus { epoch: held.epoch, until: held.soft }),
             settings,
@@ -472,6 +475,7 @@ impl Node {
             pool: self.shared.pgbouncers.own_pool(),
             pgbouncer: self.shared.pgbouncers.own_version(),
             memory: self.config.settings.memory.clone(),
+            settings: Some(self.config.applied.clone()),
             data_dir: MemberDataDir {
                 old_data: self.shared.upkeep.old_data.load(Ordering::SeqCst),
                 special_file: self

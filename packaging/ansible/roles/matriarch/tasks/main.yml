@@ -27,3 +27,9 @@
   until: matriarch_ready.status == 200
   retries: "{{ matriarch_ready_timeout | int // 3 }}"
   delay: 3
+
+- name: Wait until the members use the settings
+  ansible.builtin.command: matriarchctl settings-file wait /etc/matriarch/settings.yml --timeout {{ matriarch_ready_timeout | int }}
+  when: matriarch_settings is not none and not ansible_check_mode
+  run_once: true
+  changed_when: false
