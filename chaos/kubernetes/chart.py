@@ -66,8 +66,8 @@ def logs_in(cluster, address):
 @contextlib.contextmanager
 def django(cluster):
     """Runs Django with the URI and the CA in the Secret. At the end, the primary must have each row that it has written."""
-    address, log = until("the URI", lambda: uri(cluster, "app")), cluster.dir / "django.log"
-    assert "@db-primary:5432/app?sslmode=verify-full&" in address, address
+    address, log = uri(cluster, "app"), cluster.dir / "django.log"
+    assert f"@db-primary.{cluster.namespace}.svc:5432/app?sslmode=verify-full&" in address, address
     address = with_authority(cluster, address, mount_authority(cluster))
     with log.open("w") as output:
         process = subprocess.Popen(["/usr/bin/python3", "-c", application.DJANGO, address], stdout=output, stderr=output,
@@ -94,12 +94,12 @@ def containers(cluster):
     return {pod["status"]["containerStatuses"][0]["containerID"] for pod in cluster.pods()}
 
 
-def change(cluster, log, block, what, is_done):
-    """Makes one edit and one upgrade."""
+def change(cluster, log, block, what, is_done, is_heard=True):
+    """Makes one edit and one upgrade. If Helm hears its verdict, it must be done when Helm ends."""
     failures = lambda: [line for line in log.read_text().splitlines() if line.startswith("FAILED")]
     began, before = time.monotonic(), len(failures())
     cluster.upgrade(block, wait=True)
-    until(what, is_done)
+    assert is_done() if is_heard else until(what, is_done), what
     print(f"  {what}: {time.monotonic() - began:.0f} s, failed transactions: {failures()[before:]}")
 
 
@@ -123,8 +123,12 @@ def changes(cluster):
             assert logs_in(cluster, uri(cluster, "blog")) == "blog"
             old = with_authority(cluster, old, POD_AUTHORITY)
             assert "authentication failed" in cluster.run(f"! kubectl exec db-0 -- psql '{old}' -c select 2>&1")
+            cluster.run("helm rollback db --wait")
+            assert "authentication failed" in cluster.run(f"! kubectl exec db-0 -- psql '{old}' -c select 2>&1")
+            assert logs_in(cluster, uri(cluster, "blog")) == "blog"
             replicator = "host=db-primary user=replicator password=NEW_PASSWORD dbname=postgres replication=database"
-            change(cluster, log, values("NEW_PASSWORD"), "the replication password", lambda: logs_in(cluster, replicator))
+            change(cluster, log, values("NEW_PASSWORD"), "the replication password", lambda: logs_in(cluster, replicator),
+                   is_heard=False)
             until("the end of the change", lambda: cluster.page("new-secret") is not None and cluster.page("new-authority"))
             until("the new CA in the Secret", lambda: mount_authority(cluster).read_text().strip() == cluster.run(
                 f"kubectl exec db-0 -- cat {POD_AUTHORITY}"))
@@ -137,18 +141,34 @@ def changes(cluster):
 
 
 def bad_values(cluster):
-    started = everywhere(cluster, "select pg_postmaster_start_time()")
     for option, words in [("membrs=3", "'membrs' not allowed"), ("parameters.shared_buffers=2GB", "does not fit"),
                           ("storage.size=20Gi", "Enlarge the volumes")]:
         assert words in cluster.run(f"! helm upgrade db packaging/helm -f values.yaml --set {option} 2>&1")
-    listed = lambda: " ".join(cluster.run("kubectl exec db-0 -- matriarchctl list 2>&1").split())
-    cluster.upgrade({"parameters": {"shared_buffers": "400MB", "work_memm": "1MB"}})
-    until("the refusal", lambda: "work_memm" in listed())
-    cluster.upgrade({"parameters": {"work_memm": None}, "databases": {"blog": {"extensions": ["postgis"]}}})
-    until("the refusal", lambda: "postgis is not installed" in listed())
-    cluster.show("matriarchctl list", "no effect")
+    cluster.upgrade({"parameters": {"shared_buffers": "600MB"}}, wait=True)
+    started, running = everywhere(cluster, "select pg_postmaster_start_time()"), containers(cluster)
+    smaller = "resources.limits.memory=384Mi,parameters.shared_buffers=null"
+    for option, words in [("resources.limits.memory=64Mi", "at least 256Mi"), (f"{smaller},parameters.wrk_mem=1MB", "wrk_mem"),
+                          ("databases.blog.extensions={postgis}", "postgis is not installed"),
+                          ("parameters.shared_buffers=400MB,parameters.wrk_mem=1MB", "wrk_mem")]:
+        printed = cluster.run(f"! helm upgrade db packaging/helm -f values.yaml --atomic --set '{option}' 2>&1")
+        assert words in printed, printed
+    cluster.show("job/db-check")
+    assert containers(cluster) == running, "a pod was restarted"
     assert everywhere(cluster, "select count(*) from pg_settings where pending_restart") == {0}
     assert everywhere(cluster, "select pg_postmaster_start_time()") == started
+
+
+def first_install(cluster):
+    """A refused installation fails with the reason, and the corrected one has the least memory."""
+    cluster.edit({"resources": {"limits": {"memory": "256Mi"}}, "databases": {"app": {"extensions": ["postgis"]}}})
+    printed = cluster.run("! helm install db packaging/helm -f values.yaml 2>&1")
+    assert "postgis is not installed" in printed, printed
+    report = {"memberOf": ["pg_read_all_data"], "connectionLimit": 5}
+    cluster.edit({"databases": {"app": {"extensions": []}}, "roles": {"report": report}})
+    cluster.install()
+    assert logs_in(cluster, uri(cluster, "app")) == "app"
+    assert cluster.sql("select rolconnlimit from pg_roles where pg_has_role(oid, 'pg_read_all_data', 'member') "
+                       "and rolname = 'report'") == [5]
 
 
 def passwords(cluster):

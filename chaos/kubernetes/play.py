@@ -16,7 +16,7 @@ import time
 import traceback
 
 import yaml
-from chart import backups, changes, passwords, releases
+from chart import backups, changes, first_install, passwords, releases
 from difficult import DifficultCluster, outside_server
 from statefulset import (FAULTS, PAGE, ROOT, StatefulSet, Writer, container_killed, frozen, one_endpoint, pod_cut_off,
                          pod_deleted, run, until)
@@ -31,7 +31,7 @@ members: 11
 storage: {className: fast, extra: {wal: {size: 1Gi, mountPath: /wal}}}
 parameters: {vacuum_freeze_table_age: 100000000, shared_buffers: 0.5GB}
 databases: {my_blog: {owner: writer, extensions: [citext], pool: transaction}}
-roles: {writer: {password: hidden, passwordVersion: 3}}
+roles: {writer: {password: hidden, passwordVersion: 3, memberOf: [pg_monitor], connectionLimit: 0}}
 passwords: {raft: hidden}
 pool: {size: 10, maxClients: 100}
 backup: {repository: /backups/all, claim: shared, credentials: {repo1-cipher-pass: hidden}}
@@ -46,8 +46,13 @@ tolerations: [{key: database, operator: Exists}]
 priorityClassName: system-cluster-critical
 podAnnotations: {a: b}
 podLabels: {c: d}
+affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [
+  {key: disk, operator: Exists}]}]}}}
+services: {primary: {annotations: {e: f}}, replicas: {annotations: {g: h}}}
+serviceAccount: {annotations: {i: j}}
 """
-BAD_VALUES = {"pool.sise=3": "'sise' not allowed", "members=2": "needs 3 pods", "databases.postgres.owner=postgres": "reserved",
+BAD_VALUES = {"pool.sise=3": "'sise' not allowed", "members=2": "needs 3 pods",
+              "resources.limits.memory=64Mi": "at least 256Mi", "databases.postgres.owner=postgres": "reserved",
               "parameters.shared_buffers=1GB": "does not fit", "backup.repository=/backups": "set backup.claim",
               "backup.repository=s3://a/b,restore.from=s3://a/b/": "would overwrite"}
 
@@ -63,6 +68,9 @@ def manifests(cluster):
     cluster.run(f"{render} | kubectl apply --warnings-as-errors --validate=strict -f -")
     settings = cluster.get("configmap all-settings")["data"]["settings.yml"]
     assert '"vacuum_freeze_table_age": 100000000' in settings and "hidden" not in settings, settings
+    assert '"connection_limit": 0' in settings, settings
+    assert cluster.get("service all-replicas")["metadata"]["annotations"]["g"] == "h"
+    assert "kind: PodMonitor" in cluster.run(f"{render} --set podMonitor.enabled=true,podMonitor.labels.k=l")
     ports = [cluster.get(f"secret all-{name}")["data"]["port"] for name in ["app", "my-blog"]]
     assert [base64.b64decode(port) for port in ports] == [b"5432", b"6432"], ports
     for option, words in BAD_VALUES.items():
@@ -106,7 +114,7 @@ def measure(cluster, leader, rounds):
 
 def patroni(cluster):
     shutil.copy(ROOT / "chaos/kubernetes/patroni.yaml", cluster.dir / "kustomization.yaml")
-    cluster.run("helm template db packaging/helm >cluster.yaml; kubectl apply -k .")
+    cluster.run("helm template db packaging/helm --no-hooks >cluster.yaml; kubectl apply -k .")
     measure(cluster, cluster.wait_for_start(), ROUNDS)
 
 
@@ -239,7 +247,9 @@ def nodes(cluster):
     leader = cluster.install()
     with Writer(cluster) as writer:
         node = cluster.get(f"pod {leader}")["spec"]["nodeName"]
-        run(f"kubectl drain {node} --delete-emptydir-data && kubectl uncordon {node}")
+        run(f"kubectl drain {node} --delete-emptydir-data")
+        until("a pod that waits", lambda: "topology spread" in json.dumps(cluster.get(f"pod {leader}")["status"]))
+        run(f"kubectl uncordon {node}")
         leader = cluster.healthy()
         # The kubelet hangs, so the old leader goes on beside a new pod with its name and a new volume.
         node, authority = cluster.get(f"pod {leader}")["spec"]["nodeName"], root(cluster)
@@ -282,7 +292,7 @@ def dns(cluster):
 
 
 def bad_input(cluster):
-    cluster.run("helm template db packaging/helm | sed 's/replicas: 3/replicas: 2/' >cluster.yaml")
+    cluster.run("helm template db packaging/helm --no-hooks | sed 's/replicas: 3/replicas: 2/' >cluster.yaml")
     cluster.run("kubectl apply -f cluster.yaml; kubectl delete secret db")
     cluster.logs("db-0", "create the Secret db")
     cluster.run("kubectl apply -f cluster.yaml; kubectl delete pods --all")
@@ -295,7 +305,7 @@ def bad_input(cluster):
     until("the end of the pods", lambda: not cluster.pods())
 
     other = StatefulSet("other")
-    render = "helm template db packaging/helm | sed 's/replicas: 3/replicas: 1/"
+    render = "helm template db packaging/helm --no-hooks | sed 's/replicas: 3/replicas: 1/"
     other.run(render + "; s|/var/lib/postgresql}|/var/lib/postgresql, readOnly: true}|' | kubectl apply -f -")
     other.logs("db-0", "is not writable")
     run(f"cp -aT {cluster.volume('db-0')} {other.volume('db-0')}")
@@ -325,8 +335,8 @@ def passes(part):
         run(f"kubectl delete namespace {cluster.namespace} --wait=false")
 
 
-TESTS = [manifests, changes, passwords, releases, backups, faults, difficult, scale, volumes, two_volumes, bad_input,
-         nodes, api_server, dns]
+TESTS = [manifests, changes, first_install, passwords, releases, backups, faults, difficult, scale, volumes,
+         two_volumes, bad_input, nodes, api_server, dns]
 PARTS = {part.__name__: part for part in [*TESTS, matriarch, patroni]}
 if not set(sys.argv[1:]) <= set(PARTS):
     sys.exit(f"{__doc__}The parts: {', '.join(PARTS)}")

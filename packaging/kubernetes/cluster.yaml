@@ -2,7 +2,9 @@
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db"}
@@ -15,7 +17,9 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 spec:
   maxUnavailable: 1
   selector:
@@ -23,13 +27,16 @@ spec:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 ---
 # The pods add the passwords, so that each render of the chart is the same.
 apiVersion: v1
 kind: Secret
 metadata:
   name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
   annotations: {helm.sh/resource-policy: keep}
 # Without a key of its own, kubectl apply could remove all keys.
 data:
@@ -38,7 +45,9 @@ data:
 # The leader adds password, uri and ca.crt as soon as they work.
 apiVersion: v1
 kind: Secret
-metadata: {name: db-app}
+metadata:
+  name: db-app
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 data:
   host: ZGItcHJpbWFyeQ==
   port: NTQzMg==
@@ -48,7 +57,9 @@ data:
 # The leader applies these settings to the cluster.
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: db-settings}
+metadata:
+  name: db-settings
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 data:
   settings.yml: |
     {
@@ -70,7 +81,9 @@ data:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 rules:
   # The leader writes its name into the selector.
   - apiGroups: [""]
@@ -86,6 +99,11 @@ rules:
     resources: [configmaps]
     resourceNames: [db-settings]
     verbs: [get]
+  # The leader writes its verdict on new values.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [db-proposal]
+    verbs: [get, patch]
   # The pods add the passwords and the URIs.
   - apiGroups: [""]
     resources: [secrets]
@@ -103,7 +121,9 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: db}
 subjects:
   - {kind: ServiceAccount, name: db}
@@ -111,7 +131,9 @@ subjects:
 # The names by which the members find each other.
 apiVersion: v1
 kind: Service
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -123,7 +145,9 @@ spec:
 # The leader sets the selector, so give it none here. It does not wait for a readiness probe.
 apiVersion: v1
 kind: Service
-metadata: {name: db-primary}
+metadata:
+  name: db-primary
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 spec:
   publishNotReadyAddresses: true
   ports:
@@ -132,7 +156,9 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: db-replicas}
+metadata:
+  name: db-replicas
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 spec:
   selector: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", role: replica}
   ports:
@@ -140,7 +166,9 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: db}
+metadata:
+  name: db
+  labels: {app.kubernetes.io/name: matriarch, app.kubernetes.io/instance: "db", app.kubernetes.io/component: database, app.kubernetes.io/version: "0.1.0", app.kubernetes.io/managed-by: Helm}
 spec:
   replicas: 3
   serviceName: db
@@ -152,13 +180,16 @@ spec:
   template:
     metadata:
       labels:
+        app.kubernetes.io/component: database
         app.kubernetes.io/instance: db
+        app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: matriarch
+        app.kubernetes.io/version: 0.1.0
     spec:
       serviceAccountName: db
-      enableServiceLinks: false
       # Time for a checkpoint and a switchover.
       terminationGracePeriodSeconds: 600
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 999
@@ -169,6 +200,8 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          # While a node is drained, its pod waits. Beside another member, one node would have the majority.
+          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector:
@@ -182,6 +215,11 @@ spec:
         - name: postgres
           image: localhost/matriarch:0.1.0
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           args:
             - matriarch
             - container
@@ -214,11 +252,6 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "2"]}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/postgresql}
             - {name: passwords, mountPath: /run/secrets/matriarch, readOnly: true}

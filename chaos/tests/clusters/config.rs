@@ -49,42 +49,6 @@ async fn a_patch_reaches_every_node_and_local_values_win() {
     cluster.explain(applied.await).unwrap();
 }
 
-/// Parameters that standbys depend on come only from the store (P120) and have a minimum (P121). A
-/// change waits for a restart and shows both values (P014, P150). `POST /restart` applies it
-/// (P095), and a standby keeps the larger value (P147).
-#[tokio::test]
-async fn parameters_that_need_a_restart_wait_for_it() {
-    let mut cluster = CLUSTER.lend().await.unwrap();
-    cluster.discard_after_test();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    assert_eq!(leader.cell("show max_connections").await.unwrap(), "100");
-    cluster.patch_config(&json!({"postgresql": {"parameters": {"max_connections": "110"}}})).await.unwrap();
-    for node in &cluster.nodes {
-        let flagged = until(TIMEOUT, "the pending restart", async || {
-            let status = node.get("/patroni").await?.json();
-            Ok((status["pending_restart"] == true).then_some(status))
-        });
-        let status = cluster.explain(flagged.await).unwrap();
-        let values = &status["pending_restart_reason"]["max_connections"];
-        assert_eq!((&values["old_value"], &values["new_value"]), (&json!("100"), &json!("110")), "{status}");
-    }
-    // Restart the leader last. A replica with lower values than the leader restarts automatically
-    // (P241).
-    for node in [replicas[0], replicas[1], leader] {
-        let before = node.cell("select pg_postmaster_start_time()").await.unwrap();
-        let answer = node.send("POST", "/restart", &json!({"restart_pending": true})).await.unwrap();
-        assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"), "{}", node.name);
-        assert_ne!(node.cell("select pg_postmaster_start_time()").await.unwrap(), before);
-        assert_eq!(node.cell("show max_connections").await.unwrap(), "110");
-        let done = until(TIMEOUT, "the end of the pending restart", async || {
-            Ok(node.get("/patroni").await?.json().get("pending_restart").is_none().then_some(()))
-        });
-        cluster.explain(done.await).unwrap();
-    }
-    let still = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(still.name, leader.name, "a restart of the leader is not a failover");
-}
-
 /// A restart does nothing if its conditions do not hold. Invalid conditions are refused (P096).
 #[tokio::test]
 async fn a_restart_keeps_to_its_conditions() {

@@ -32,6 +32,7 @@ mod blocked_replay;
 mod bootstrap;
 mod catch_up;
 mod cgroup;
+mod changes;
 #[path = "../common/mod.rs"]
 mod common;
 mod config;

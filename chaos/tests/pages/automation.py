@@ -42,7 +42,10 @@ def ansible(machine, members):
     first.run("mkdir group_vars; cat >group_vars/all.yml", PAGE.file("matriarch_settings"))
     for unchanged in [0, 4]:
         assert first.run(PAGE.block("ansible-playbook")[0].replace("FILE", PACKAGE)).count("changed=0") == unchanged
-    hosts.until("the setting", lambda: all(sql(host, "show work_mem") == "8MB" for host in members))
+        assert all(sql(host, "show work_mem") == "8MB" for host in members)
+    first.run("sed -i s/work_mem/wrk_mem/ group_vars/all.yml")
+    assert "wrk_mem" in first.run("! " + PAGE.block("ansible-playbook")[0].replace("FILE", PACKAGE))
+    assert all("wrk_mem" not in host.read("/etc/matriarch/settings.yml") for host in members)
 
 
 def cloud_init(machine, members):

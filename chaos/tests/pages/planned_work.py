@@ -109,8 +109,7 @@ def run(machine):
     play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
     play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
     assert "requires TLS" in n1.run("! matriarchctl tls off --force 2>&1")
-    for host in members:
-        play(host, Page("operate/tls.md").block("hostnossl"))
+    play(n1, Page("operate/tls.md").block("hostnossl"))
     rules = "select count(*) from pg_hba_file_rules where type in ('hostssl', 'hostnossl')"
     until("the new rules", lambda: all(sql(host, rules).strip() == "0" for host in members))
     for change in ["tls off", "tls on", "tls new-authority", "new-passwords"]:

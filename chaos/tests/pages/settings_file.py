@@ -31,6 +31,7 @@ def run(members):
     everywhere("max_connections", "120")
     until("the end of the restart", lambda: "done" in members[0].run("matriarchctl operation"))
     leader, late, _ = healthy(members)
+    play(leader, PAGE.block("settings-file check"), "Applied on")
     assert "change it there" in leader.run("! matriarchctl edit-config --force -p work_mem=1MB")
 
     leader.write(FILE, text.replace("120", "130") + "databases: {maps: {extensions: [postgis]}}\n")

@@ -4,6 +4,7 @@ import re
 
 import yaml
 
+import changes
 import settings_file
 from book import Page, play, show
 from hosts import until
@@ -13,6 +14,7 @@ from steps import DATA, FILE, edit, healthy, make_leader, merge, new_cluster, sq
 
 def run(machine):
     members = n1, n2, n3 = new_cluster(machine)
+    changes.run(members)
     settings_file.run(members)
     moving, store, standby = Page("operate/moving.md"), Page("concepts/store.md"), Page("operate/standby.md")
     own = {"n1.yml": FILE}

@@ -1,0 +1,181 @@
+//! Each way of changing a setting ends in a verdict that is true: all members use the change, or nothing has changed.
+
+use std::time::Duration;
+
+use matriarch_chaos::{Cluster, Spec, until};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Parameters that standbys depend on come only from the store (P120) and have a minimum (P121). A
+/// change waits for a restart and shows both values (P014, P150). `POST /restart` applies it
+/// (P095), and a standby keeps the larger value (P147).
+#[tokio::test]
+async fn a_change_is_applied_or_refused() {
+    let own = json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}});
+    let cluster = Cluster::healthy(Spec::generated(3).local(&own)).await.unwrap();
+    a_restart_is_waited_for(&cluster).await;
+    each_way_has_a_true_verdict(&cluster).await;
+    a_role_can_only_read(&cluster).await;
+    of_two_changes_none_is_lost(&cluster).await;
+    a_dead_leader_is_named(&cluster).await;
+}
+
+async fn ctl(cluster: &Cluster, line: &str) -> (i32, String) {
+    let ended = cluster.matriarchctl(&Vec::from_iter(line.split(' '))).await.unwrap();
+    (ended.code.unwrap(), ended.out + &ended.err)
+}
+
+async fn settings(cluster: &Cluster) -> Value {
+    serde_json::from_str(&cluster.store.keys(&cluster.key("config")).await.unwrap()[0].value).unwrap()
+}
+
+/// Does not wait: the verdict has done that.
+async fn assert_everywhere(cluster: &Cluster, name: &str, value: &str) {
+    for node in &cluster.nodes {
+        assert_eq!(node.cell(&format!("show {name}")).await.unwrap(), value, "{name} on {}", node.name);
+    }
+}
+
+async fn a_restart_is_waited_for(cluster: &Cluster) {
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    assert_eq!(leader.cell("show max_connections").await.unwrap(), "100");
+    let (code, said) = ctl(cluster, "edit-config --force --detailed-exit-code -p max_connections=110").await;
+    assert!(
+        code == 4 && said.contains("For max_connections, a restart is needed on n1, n2 and n3"),
+        "{said}"
+    );
+    for node in &cluster.nodes {
+        let flagged = until(TIMEOUT, "the pending restart", async || {
+            let status = node.get("/patroni").await?.json();
+            Ok((status["pending_restart"] == true).then_some(status))
+        });
+        let status = cluster.explain(flagged.await).unwrap();
+        let values = &status["pending_restart_reason"]["max_connections"];
+        assert_eq!((&values["old_value"], &values["new_value"]), (&json!("100"), &json!("110")), "{status}");
+    }
+    // Restart the leader last. A replica with lower values than the leader restarts automatically
+    // (P241).
+    for node in [replicas[0], replicas[1], leader] {
+        let before = node.cell("select pg_postmaster_start_time()").await.unwrap();
+        let answer = node.send("POST", "/restart", &json!({"restart_pending": true})).await.unwrap();
+        assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"), "{}", node.name);
+        assert_ne!(node.cell("select pg_postmaster_start_time()").await.unwrap(), before);
+        assert_eq!(node.cell("show max_connections").await.unwrap(), "110");
+        let done = until(TIMEOUT, "the end of the pending restart", async || {
+            Ok(node.get("/patroni").await?.json().get("pending_restart").is_none().then_some(()))
+        });
+        cluster.explain(done.await).unwrap();
+    }
+    let still = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert_eq!(still.name, leader.name, "a restart of the leader is not a failover");
+}
+
+async fn each_way_has_a_true_verdict(cluster: &Cluster) {
+    let (file, proposal) = (cluster.dir().join("settings.yml"), cluster.dir().join("proposal.yml"));
+    let (leader, _) = cluster.roles().await.unwrap();
+    let before = settings(cluster).await;
+    // Each has a valid part too, which must not be applied.
+    let bad = [
+        (json!({"postgresql": {"parameters": {"wrk_mem": "1MB"}}}), "wrk_mem"),
+        (json!({"postgresql": {"parameters": {"temp_buffers": "much"}}}), "temp_buffers"),
+        (json!({"postgresql": {"parameters": {"work_mem": "9MB"}}}), "the node's file has"),
+        (json!({"postgresql": {"pg_hba": ["local all all reject"]}}), "pg_hba"),
+        (json!({"postgresql": {"ttl": 20}}), "ttl"),
+        (json!({"temp_buffers": "9MB"}), "postgresql.parameters"),
+        (json!({"synchronous_mod": "on"}), "synchronous_mode"),
+        (json!({"databases": {"maps": {"extensions": ["absent"]}}}), "absent is not installed"),
+        (json!({"roles": {"report": {"member_of": ["nobody"]}}}), "nobody does not exist"),
+    ];
+    for (mut change, words) in bad {
+        matriarch_chaos::cluster::spec::merge(
+            &mut change,
+            &json!({"postgresql": {"parameters": {"geqo": "off"}}}),
+        );
+        std::fs::write(&proposal, change.to_string()).unwrap();
+        for way in ["edit-config --force --quiet --apply", "settings-file check"] {
+            let (code, said) = ctl(cluster, &format!("{way} {}", proposal.display())).await;
+            assert!(code == 1 && said.contains(words), "{way} {change}: {code} {said}");
+        }
+        assert_eq!(settings(cluster).await, before, "{change}");
+    }
+    assert_everywhere(cluster, "geqo", "on").await;
+
+    let (code, said) = ctl(cluster, "edit-config --force -p temp_buffers=9MB").await;
+    assert!(code == 0 && said.contains("Applied on n1, n2 and n3."), "{said}");
+    assert_everywhere(cluster, "temp_buffers", "9MB").await;
+    let change = json!({"postgresql": {"parameters": {"geqo": "off"}}, "of_a_tool": 1});
+    let answer = leader.send("PATCH", "/config", &change).await.unwrap();
+    assert_eq!((answer.status, &answer.json()["of_a_tool"]), (200, &json!(1)));
+    assert!(answer.head.contains("matriarch-ignored: of_a_tool"), "{}", answer.head);
+
+    let changes = leader.send("GET", "/changes", &json!({})).await.unwrap().json();
+    let mut entries = changes.as_array().unwrap().iter();
+    let entry = entries.find(|it| it["difference"].to_string().contains("temp_buffers")).unwrap();
+    assert_eq!(entry["command"], "edit-config", "{changes}");
+    let (code, said) = ctl(cluster, &format!("edit-config --force --before {}", entry["number"])).await;
+    assert_eq!((code, settings(cluster).await), (0, before), "{said}");
+    assert_everywhere(cluster, "geqo", "on").await;
+
+    std::fs::write(&file, "{}").unwrap();
+    for node in &cluster.nodes {
+        node.edit(&json!({"matriarch": {"settings_file": file}})).unwrap();
+        node.signal(Signal::HUP);
+    }
+    // An emptied section removes only what the file had in it.
+    for (line, value) in [("jit: off", "off"), ("# jit: off", "on"), ("jit: off", "off")] {
+        std::fs::write(&file, format!("postgresql:\n  parameters:\n    {line}\n")).unwrap();
+        let (code, said) = ctl(cluster, &format!("settings-file wait --timeout 50 {}", file.display())).await;
+        assert_eq!(code, 0, "{said}");
+        assert_everywhere(cluster, "jit", value).await;
+        assert_eq!(settings(cluster).await["postgresql"]["parameters"]["max_connections"], 110);
+    }
+}
+
+async fn a_role_can_only_read(cluster: &Cluster) {
+    let (leader, _) = cluster.roles().await.unwrap();
+    let state = "select pg_has_role(oid, 'pg_monitor', 'member') || ' ' || rolconnlimit from pg_roles where rolname = 'report'";
+    for (declared, expected) in
+        [("{member_of:\t[pg_monitor],connection_limit:\t5}", "true 5"), ("{}", "false -1")]
+    {
+        let (code, said) = ctl(cluster, &format!("edit-config --force -s roles.report={declared}")).await;
+        assert_eq!(code, 0, "{said}");
+        assert_eq!(leader.cell(state).await.unwrap(), expected);
+    }
+}
+
+async fn of_two_changes_none_is_lost(cluster: &Cluster) {
+    let change =
+        async |name: &'static str| (name, ctl(cluster, &format!("edit-config --force -p {name}=off")).await);
+    let both: [_; 2] = tokio::join!(change("enable_sort"), change("enable_tidscan")).into();
+    assert!(both.iter().any(|(_, (code, _))| *code == 0), "{both:?}");
+    for (name, (code, said)) in both {
+        assert!(code == 0 || said.contains("concurrent changes"), "{said}");
+        assert_everywhere(cluster, name, if code == 0 { "off" } else { "on" }).await;
+    }
+}
+
+/// The leader has stopped answering when it is asked, and its record is still there.
+async fn a_dead_leader_is_named(cluster: &Cluster) {
+    let (leader, others) = cluster.roles().await.unwrap();
+    let (code, said) = tokio::join!(ctl(cluster, "edit-config --force -p temp_buffers=10MB"), async {
+        leader.kill();
+    })
+    .0;
+    let is_stored = settings(cluster).await["postgresql"]["parameters"]["temp_buffers"] == "10MB";
+    match code {
+        0 => assert!(is_stored && said.contains(&format!("next start: {}", leader.name)), "{said}"),
+        1 => assert!(!is_stored, "{said}"),
+        _ => assert_eq!(code, 3, "{said}"),
+    }
+    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    let (code, said) = ctl(cluster, "edit-config --force -p temp_buffers=11MB").await;
+    assert!(code == 0 && said.contains(&format!("next start: {}", leader.name)), "{said}");
+    for node in others {
+        assert_eq!(node.cell("show temp_buffers").await.unwrap(), "11MB");
+    }
+    leader.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert_everywhere(cluster, "temp_buffers", "11MB").await;
+}
