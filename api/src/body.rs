@@ -45,7 +45,7 @@ pub(crate) async fn read(
         None => return refuse(400),
         Some(0) if optional => return Ok(Map::new()),
         Some(length) if length > LIMIT => {
-            return Err(CommandReply::text(413, "the body is larger than the limit of 1 MB"));
+            return Err(CommandReply::text(413, "Entity is too large: the limit is 1 MB"));
         }
         Some(_) => {}
     }

@@ -30,7 +30,7 @@ complete -c matriarch -n "__fish_matriarch_needs_command" -l members -d 'With --
 complete -c matriarch -n "__fish_matriarch_needs_command" -l name -d 'With --members: the name of this node [default: the member that has an address of this host]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l scope -d 'With --members: the name of the cluster [default: main]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l memory -d 'With --members: the memory that this node may use, such as 4GB [default: MATRIARCH_MEMORY, or all of the host]' -r
-complete -c matriarch -n "__fish_matriarch_needs_command" -l to -d 'With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]' -r
+complete -c matriarch -n "__fish_matriarch_needs_command" -l to -d 'With --restore-from: a time, an LSN or point:NAME [default: the end of the archive]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l backup -d 'With --restore-from: begin with this backup [default: the newest one before the target]' -r
 complete -c matriarch -n "__fish_matriarch_needs_command" -l credentials-file -d 'With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase' -r -F
 complete -c matriarch -n "__fish_matriarch_needs_command" -l stanza -d 'With --restore-from: the name of the cluster in the repository [default: --scope]' -r
@@ -60,7 +60,7 @@ complete -c matriarch -n "__fish_matriarch_using_subcommand run" -s h -l help -d
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l members -d 'All members, such as n1=host1,n2=host2,n3=host3' -r
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l statefulset -d 'In place of --members: the StatefulSet of this pod' -r
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l restore-from -d 'A new cluster gets the data and the settings of the backups in this directory or s3://BUCKET/PATH' -r
-complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l to -d 'With --restore-from: a time with its zone, an LSN or point:NAME [default: the end of the archive]' -r
+complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l to -d 'With --restore-from: a time, an LSN or point:NAME [default: the end of the archive]' -r
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l backup -d 'With --restore-from: begin with this backup [default: the newest one before the target]' -r
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l credentials-file -d 'With --restore-from: a file with options of pgBackRest, such as the keys, the endpoint and the pass phrase' -r -F
 complete -c matriarch -n "__fish_matriarch_using_subcommand container" -l stanza -d 'With --restore-from: the name of the cluster in the repository [default: --scope]' -r

@@ -28,6 +28,9 @@ _matriarchctl() {
             matriarchctl,backup)
                 cmd="matriarchctl__subcmd__backup"
                 ;;
+            matriarchctl,changes)
+                cmd="matriarchctl__subcmd__changes"
+                ;;
             matriarchctl,connection-string)
                 cmd="matriarchctl__subcmd__connection__subcmd__string"
                 ;;
@@ -70,6 +73,9 @@ _matriarchctl() {
             matriarchctl,member)
                 cmd="matriarchctl__subcmd__member"
                 ;;
+            matriarchctl,move-rules)
+                cmd="matriarchctl__subcmd__move__subcmd__rules"
+                ;;
             matriarchctl,new-passwords)
                 cmd="matriarchctl__subcmd__new__subcmd__passwords"
                 ;;
@@ -111,6 +117,9 @@ _matriarchctl() {
                 ;;
             matriarchctl,resume)
                 cmd="matriarchctl__subcmd__resume"
+                ;;
+            matriarchctl,settings-file)
+                cmd="matriarchctl__subcmd__settings__subcmd__file"
                 ;;
             matriarchctl,show-config)
                 cmd="matriarchctl__subcmd__show__subcmd__config"
@@ -250,6 +259,9 @@ _matriarchctl() {
             matriarchctl__subcmd__help,backup)
                 cmd="matriarchctl__subcmd__help__subcmd__backup"
                 ;;
+            matriarchctl__subcmd__help,changes)
+                cmd="matriarchctl__subcmd__help__subcmd__changes"
+                ;;
             matriarchctl__subcmd__help,connection-string)
                 cmd="matriarchctl__subcmd__help__subcmd__connection__subcmd__string"
                 ;;
@@ -292,6 +304,9 @@ _matriarchctl() {
             matriarchctl__subcmd__help,member)
                 cmd="matriarchctl__subcmd__help__subcmd__member"
                 ;;
+            matriarchctl__subcmd__help,move-rules)
+                cmd="matriarchctl__subcmd__help__subcmd__move__subcmd__rules"
+                ;;
             matriarchctl__subcmd__help,new-passwords)
                 cmd="matriarchctl__subcmd__help__subcmd__new__subcmd__passwords"
                 ;;
@@ -333,6 +348,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__help,resume)
                 cmd="matriarchctl__subcmd__help__subcmd__resume"
+                ;;
+            matriarchctl__subcmd__help,settings-file)
+                cmd="matriarchctl__subcmd__help__subcmd__settings__subcmd__file"
                 ;;
             matriarchctl__subcmd__help,show-config)
                 cmd="matriarchctl__subcmd__help__subcmd__show__subcmd__config"
@@ -418,6 +436,15 @@ _matriarchctl() {
             matriarchctl__subcmd__help__subcmd__quarantine,show)
                 cmd="matriarchctl__subcmd__help__subcmd__quarantine__subcmd__show"
                 ;;
+            matriarchctl__subcmd__help__subcmd__settings__subcmd__file,check)
+                cmd="matriarchctl__subcmd__help__subcmd__settings__subcmd__file__subcmd__check"
+                ;;
+            matriarchctl__subcmd__help__subcmd__settings__subcmd__file,forget)
+                cmd="matriarchctl__subcmd__help__subcmd__settings__subcmd__file__subcmd__forget"
+                ;;
+            matriarchctl__subcmd__help__subcmd__settings__subcmd__file,wait)
+                cmd="matriarchctl__subcmd__help__subcmd__settings__subcmd__file__subcmd__wait"
+                ;;
             matriarchctl__subcmd__help__subcmd__store,add)
                 cmd="matriarchctl__subcmd__help__subcmd__store__subcmd__add"
                 ;;
@@ -493,6 +520,30 @@ _matriarchctl() {
             matriarchctl__subcmd__quarantine__subcmd__help,show)
                 cmd="matriarchctl__subcmd__quarantine__subcmd__help__subcmd__show"
                 ;;
+            matriarchctl__subcmd__settings__subcmd__file,check)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__check"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file,forget)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__forget"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file,help)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__help"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file,wait)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__wait"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file__subcmd__help,check)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__check"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file__subcmd__help,forget)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__forget"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file__subcmd__help,help)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__help"
+                ;;
+            matriarchctl__subcmd__settings__subcmd__file__subcmd__help,wait)
+                cmd="matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__wait"
+                ;;
             matriarchctl__subcmd__store,add)
                 cmd="matriarchctl__subcmd__store__subcmd__add"
                 ;;
@@ -566,7 +617,7 @@ _matriarchctl() {
 
     case "${cmd}" in
         matriarchctl)
-            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn database connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
+            opts="-c -d -k -h -V --config-file --dcs --dcs-url --insecure --url --user --help --version list topology top activity history version dsn database connection-string haproxy query show-config edit-config changes settings-file move-rules why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1191,6 +1242,32 @@ _matriarchctl() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        matriarchctl__subcmd__changes)
+            opts="-f -h --last --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --last)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         matriarchctl__subcmd__connection__subcmd__string)
             opts="-d -U -f -h --pool --dbname --username --driver --ca-file --timeout --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
@@ -1420,7 +1497,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__edit__subcmd__config)
-            opts="-q -s -p -f -h --quiet --set --pg --apply --replace --yes --force --format --help"
+            opts="-q -s -p -f -h --quiet --set --pg --apply --replace --before --detailed-exit-code --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1447,6 +1524,10 @@ _matriarchctl() {
                     return 0
                     ;;
                 --replace)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --before)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -1616,7 +1697,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help)
-            opts="list topology top activity history version dsn database connection-string haproxy query show-config edit-config why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
+            opts="list topology top activity history version dsn database connection-string haproxy query show-config edit-config changes settings-file move-rules why switchover failover restart operation reload reinit pause resume demote-cluster promote-cluster pair-cluster flush verify handover member store backup restore quarantine audit approvals tls upgrade reindex new-passwords hash-password remove help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1828,6 +1909,20 @@ _matriarchctl() {
         matriarchctl__subcmd__help__subcmd__backup__subcmd__verify)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__changes)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -2066,6 +2161,20 @@ _matriarchctl() {
         matriarchctl__subcmd__help__subcmd__member__subcmd__remove)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__move__subcmd__rules)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -2318,6 +2427,62 @@ _matriarchctl() {
         matriarchctl__subcmd__help__subcmd__resume)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__settings__subcmd__file)
+            opts="check wait forget"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__settings__subcmd__file__subcmd__check)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__settings__subcmd__file__subcmd__forget)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__settings__subcmd__file__subcmd__wait)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -2758,6 +2923,28 @@ _matriarchctl() {
         matriarchctl__subcmd__member__subcmd__remove)
             opts="-f -h --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__move__subcmd__rules)
+            opts="-f -h --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -3362,6 +3549,160 @@ _matriarchctl() {
                 return 0
             fi
             case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file)
+            opts="-h --help check wait forget help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__check)
+            opts="-f -h --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__forget)
+            opts="-f -h --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__help)
+            opts="check wait forget help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__check)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__forget)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__help)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__help__subcmd__wait)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__settings__subcmd__file__subcmd__wait)
+            opts="-f -h --timeout --detailed-exit-code --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --timeout)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
                 --format)
                     COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0

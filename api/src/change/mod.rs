@@ -8,6 +8,9 @@ pub mod verdict;
 
 use matriarch_dcs::StoreError;
 
+/// How often a change of single settings is tried while others are faster.
+pub const MERGE_TRIES: usize = 8;
+
 /// Why the settings were not changed, or why that is not known.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {

@@ -513,7 +513,7 @@ fn why_shows_what_happened() {
     assert!(done.err.contains("1 decisions are incomplete"), "{done:?}");
     let gone = cluster.stage.refused(&["why", "--file", "/nowhere/decisions"]);
     assert!(gone.contains("/nowhere/decisions cannot be read"), "{gone}");
-    assert!(cluster.stage.refused(&["why", "--since", "whenever"]).contains("how long ago"));
+    assert!(cluster.stage.refused(&["why", "--since", "whenever"]).contains("is not a time"));
 }
 
 /// A cluster with running members is not removed, because they would write their keys again.

@@ -51,10 +51,18 @@ fn the_table_steers_the_server() {
     for route in routes::all() {
         let found = routes::find(&route.method, route.path).map(|found| (&found.method, found.path));
         assert_eq!(found, (!route.is_health_check).then_some((&route.method, route.path)));
-        let is_private =
-            ["/activity", "/quarantine", "/audit", "/approvals", "/login", "/operation", "/verify"]
-                .iter()
-                .any(|path| route.path.starts_with(path));
+        let is_private = [
+            "/activity",
+            "/quarantine",
+            "/audit",
+            "/changes",
+            "/approvals",
+            "/login",
+            "/operation",
+            "/verify",
+        ]
+        .iter()
+        .any(|path| route.path.starts_with(path));
         let needs_login = route.method != Method::GET || is_private;
         assert_eq!(
             route.is_protected(),

@@ -149,10 +149,9 @@ async fn of_two_changes_none_is_lost(cluster: &Cluster) {
     let change =
         async |name: &'static str| (name, ctl(cluster, &format!("edit-config --force -p {name}=off")).await);
     let both: [_; 2] = tokio::join!(change("enable_sort"), change("enable_tidscan")).into();
-    assert!(both.iter().any(|(_, (code, _))| *code == 0), "{both:?}");
     for (name, (code, said)) in both {
-        assert!(code == 0 || said.contains("concurrent changes"), "{said}");
-        assert_everywhere(cluster, name, if code == 0 { "off" } else { "on" }).await;
+        assert_eq!(code, 0, "{said}");
+        assert_everywhere(cluster, name, "off").await;
     }
 }
 

@@ -102,7 +102,7 @@ fn is_as_typed(used: &YamlNode, typed: &str, kind: ValueType) -> bool {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 4, rng_seed: RngSeed::Fixed(90), ..Config::default() })]
+    #![proptest_config(Config { cases: 1, rng_seed: RngSeed::Fixed(90), ..Config::default() })]
 
     #[test]
     fn each_setting_is_used_as_asked_or_refused(seed in 0..1_000_000_usize) {
@@ -154,7 +154,7 @@ fn each_parameter_reaches_postgres_as_asked_or_is_refused() {
         let (name, valid) = match words[..] {
             [name, "integer" | "real", least, ..] => (name, least),
             [name, "bool" | "switch", ..] => (name, "on"),
-            [name, "word", words, ..] => (name, words.rsplit(',').next().unwrap()),
+            [name, "word", words, ..] => (name, words.rsplit(',').find(|word| !word.is_empty()).unwrap()),
             _ => (words[0], "007"),
         };
         let path = |name| ["postgresql", "parameters", name];

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use matriarch_api::change::IfIgnored;
 use matriarch_api::change::log::Author;
 use matriarch_api::change::verdict::StoredChange;
+use matriarch_api::change::{ChangeError, IfIgnored, MERGE_TRIES};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
 use matriarch_api::problem::Kind;
@@ -120,7 +120,8 @@ impl Service for DeclaredObjects {
     }
 }
 
-/// Creates what is missing. Returns one sentence for each object that has failed, or `None` if Postgres does not answer.
+/// Creates what is missing. Returns one sentence for each object that has failed, or `None` if Postgres does not
+/// answer.
 async fn apply(settings: &Settings, wanted: &Wanted, earlier: &Declarations) -> Option<Vec<String>> {
     if wanted.declared == Declarations::default() && *earlier == wanted.declared {
         return Some(Vec::new());
@@ -264,10 +265,15 @@ async fn try_to_add(
     };
     declared::create_database(&session, &server, name, &database).await?;
     let stored = match is_new {
-        true => changer
-            .write(&view, (&by, &checked), Vec::new())
-            .await
-            .context("the database is not declared yet: run this again")?,
+        true => {
+            let mut written = changer.write(&view, (&by, &checked), Vec::new()).await;
+            // Another change was faster while the database was copied.
+            for _ in 1..MERGE_TRIES {
+                let Err(ChangeError::Conflict) = written else { break };
+                written = changer.merge(&by, &change).await;
+            }
+            written.context("the database is not declared yet: run this again")?
+        }
         false => {
             background.calls.post(by);
             StoredChange { revision: config.revision, ..StoredChange::default() }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use matriarch_api::change::check::settings_of;
 use matriarch_api::change::log::{Author, ChangeLog};
 use matriarch_api::change::verdict::{ChangeVerdict, StoredChange};
-use matriarch_api::change::{ChangeError, IfIgnored};
+use matriarch_api::change::{ChangeError, IfIgnored, MERGE_TRIES};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::config::{CHANGE_CONFIG, Edit, JUDGE_FILE, LIST_CHANGES, TRY_SETTINGS};
 use matriarch_config::{SettingsFile, change, patch};
@@ -39,10 +39,10 @@ impl CommandRunner {
             return CommandReply::text(503, "");
         }
         let mut done = self.change(&view, by, edit).await;
-        // A PUT has no revision, so another change is no reason to refuse it.
-        if let (Edit::Put(_), Err(ChangeError::Conflict)) = (edit, &done)
-            && let Ok(view) = self.dcs.load().await
-        {
+        // These calls have no revision, so another change is no reason to refuse them.
+        for _ in 1..MERGE_TRIES {
+            let (Edit::Put(_) | Edit::Patch(_), Err(ChangeError::Conflict)) = (edit, &done) else { break };
+            let Ok(view) = self.dcs.load().await else { break };
             done = self.change(&view, by, edit).await;
         }
         match (done, edit) {

@@ -97,7 +97,8 @@ impl Changer {
         Ok(())
     }
 
-    /// Says what has become, or would become, of a file. `memory` is that of the containers that come with it, in bytes.
+    /// Says what has become, or would become, of a file. `memory` is that of the containers that come with it, in
+    /// bytes.
     ///
     /// # Errors
     /// If the store does not answer.

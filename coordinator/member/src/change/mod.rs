@@ -17,7 +17,7 @@ use matriarch_api::client::RestClient;
 use matriarch_api::command::config::{MemberFindings, TRY_SETTINGS};
 use matriarch_api::command::switchover::{CHECK_SWITCHOVER, SwitchoverCheck};
 use matriarch_api::member_list::MemberList;
-use matriarch_config::{ClusterConfig, SettingsFile, SettingsRole, change};
+use matriarch_config::{ClusterConfig, SettingsFile, SettingsRole, change, patch};
 use matriarch_dcs::url::call_url;
 use matriarch_dcs::{ClusterView, Dcs, RecordKey};
 use matriarch_postgres::run_blocking;
@@ -163,6 +163,18 @@ impl Changer {
         let declares = ["roles", "databases"].iter().any(|it| settings_of(view).get(it) != document.get(it));
         let revision = log::write(&self.dcs, view, (by, document), other).await?;
         Ok(StoredChange { revision, parameters: parameters.clone(), declares })
+    }
+
+    /// Checks and stores a patch on top of the present settings.
+    ///
+    /// # Errors
+    /// Why it was not stored.
+    pub async fn merge(&self, by: &Author, change: &Value) -> Result<StoredChange, ChangeError> {
+        let view = self.dcs.load().await?;
+        let mut document = settings_of(&view).clone();
+        patch::merge(&mut document, change);
+        let checked = self.check_edit(&view, document, IfIgnored::Refuse).await?;
+        self.write(&view, (by, &checked), Vec::new()).await
     }
 
     /// Waits for the members, at most `limit`, and says what a restart waits for.

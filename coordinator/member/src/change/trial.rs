@@ -1,4 +1,5 @@
-//! Tries new settings of the cluster on this member before they are written, because a bad value could stop all members.
+//! Tries new settings of the cluster on this member before they are written, because a bad value could stop all
+//! members.
 
 use std::collections::BTreeMap;
 use std::path::Path;

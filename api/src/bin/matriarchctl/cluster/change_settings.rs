@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use matriarch_api::change::verdict::{ChangeState, ChangeVerdict, StoredChange, goes_silent};
-use matriarch_api::change::{ChangeError, IfIgnored, check, log};
+use matriarch_api::change::{ChangeError, IfIgnored, MERGE_TRIES, check, log};
 use matriarch_api::command::config::{CHANGE_CONFIG, NewSettings};
+use matriarch_config::change::difference;
 use matriarch_config::patch;
 use matriarch_dcs::{ClusterView, StoreError};
 use serde_json::{Value, json};
@@ -57,7 +58,7 @@ pub async fn send(
         };
         match answer {
             Ok(answer) if answer.code == 200 => return answer.document(),
-            Ok(answer) if answer.code == 409 => bail!("{}", answer.body.trim()),
+            Ok(answer) if answer.code == 409 => bail!(ChangeError::Conflict),
             Ok(answer) if answer.code < 500 => {
                 let why = answer.body.trim().trim_end_matches("; nothing was changed");
                 bail!("{why}{}; nothing was changed", answer.advice())
@@ -67,6 +68,29 @@ pub async fn send(
         }
     }
     write_directly(access, view, after, command).await
+}
+
+/// The same for a change of single settings. If another change is faster, this one is made on top of it.
+///
+/// # Errors
+/// As for [`send`].
+pub async fn send_merging(
+    access: &ClusterAccess,
+    mut view: ClusterView,
+    mut after: Value,
+    command: &str,
+) -> anyhow::Result<ChangeVerdict> {
+    let own = difference::way_back(&after, check::settings_of(&view));
+    for _ in 1..MERGE_TRIES {
+        match send(access, &view, after, command).await {
+            Err(error) if matches!(error.downcast_ref(), Some(ChangeError::Conflict)) => {}
+            done => return done,
+        }
+        view = access.view().await?;
+        after = check::settings_of(&view).clone();
+        patch::merge(&mut after, &own);
+    }
+    send(access, &view, after, command).await
 }
 
 async fn write_directly(

@@ -1,5 +1,4 @@
-//! `show-config` and `edit-config`: show and change the dynamic configuration. If it was changed by
-//! another user in the meantime, nothing is written.
+//! `show-config` and `edit-config`: show and change the settings of the cluster.
 
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -51,7 +50,11 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
     if !before.is_object() && args.replace.is_none() {
         bail!("{UNREADABLE}");
     }
-    let after = match (args.before, changed(&before, args)?) {
+    let of_options = changed(&before, args)?;
+    // A person who has seen the settings, or gives all of them, must get exactly these.
+    let may_merge =
+        of_options.is_some() && args.replace.is_none() && args.before.is_none() && args.force.force;
+    let after = match (args.before, of_options) {
         (Some(number), _) => ChangeLog::read(access.store()).await?.settings_before(number, &before)?,
         (None, Some(after)) => after,
         (None, None) => in_editor(&before, access.cluster())?,
@@ -75,7 +78,10 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
     }
     let command =
         args.before.map_or_else(|| "edit-config".to_owned(), |it| format!("edit-config --before {it}"));
-    let verdict = change_settings::send(access, &view, after, &command).await?;
+    let verdict = match may_merge {
+        true => change_settings::send_merging(access, view, after, &command).await?,
+        false => change_settings::send(access, &view, after, &command).await?,
+    };
     say("Configuration changed")?;
     change_settings::tell(&verdict, args.detailed_exit_code)
 }
