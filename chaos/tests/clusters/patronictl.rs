@@ -199,7 +199,7 @@ async fn edit_meanwhile(
     meanwhile: impl AsyncFnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<(Option<i32>, String)> {
     let mut command = tokio::process::Command::new(tool);
-    command.arg("-c").arg(cluster.nodes[0].file()).args(["edit-config", "-s", "loop_wait=7"]);
+    command.arg("-c").arg(cluster.nodes[0].file()).args(["edit-config", "-s", "max_timelines_history=7"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut editor = command.spawn()?;
     let (mut out, mut err) =

@@ -81,6 +81,7 @@ async fn member_records_have_exactly_the_fields_of_patroni() {
             ("matriarch", "string"),
             ("matriarch_memory", "object"),
             ("matriarch_operations", "array"),
+            ("matriarch_settings", "object"),
         ]);
     }
     for node in &cluster.nodes {
