@@ -133,7 +133,7 @@ async fn admit(
     }
     let authorization = head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
     // Count only passwords. The secret is too long to be guessed, and members must always get through.
-    let failed_logins = Some(&node.failed_logins).filter(|_| authorization.is_some() && !is_signed);
+    let failed_logins = (authorization.is_some() && !is_signed).then_some(&node.failed_logins);
     let is_blocked = failed_logins.is_some_and(|failed_logins| {
         failed_logins
             .lock()

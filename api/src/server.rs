@@ -304,7 +304,7 @@ impl RestServer {
         let api_state = Arc::clone(&self.reload.api_state);
         tokio::select! {
             () = self.accept(router(&api_state), shutdown) => {}
-            never = api_state.collect_trends() => match never {},
+            never = api_state.collect_trends() => never,
         }
     }
 

@@ -136,7 +136,7 @@ impl ApiState {
     }
 
     /// Asks the other members for each new sample, because a page is often opened only after one is lost.
-    pub(crate) async fn collect_trends(&self) -> std::convert::Infallible {
+    pub(crate) async fn collect_trends(&self) -> ! {
         loop {
             tokio::time::sleep(crate::statistics::INTERVAL).await;
             self.other_members().await;

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use matriarch_config::{CtlSection, Secret, VerifyClient};
-use matriarch_dcs::tls::{ClientVerifier, ServerVerifier, is_of_first_version};
+use matriarch_dcs::tls::{ClientVerifier, ServerVerifier, is_of_first_version, provider};
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -126,16 +125,12 @@ impl From<&CtlSection> for ClientFiles {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
-
 /// Creates the TLS settings of the server.
 ///
 /// # Errors
 /// [`TlsError`] with the file that cannot be used.
 pub fn server(files: &ServerFiles) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(provider())
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .map_err(|cause| TlsError::Unusable { path: files.certfile.clone(), cause })?;
     let builder = match files.verify_client {
@@ -143,7 +138,8 @@ pub fn server(files: &ServerFiles) -> Result<ServerConfig, TlsError> {
         mode => {
             let path = files.cafile.clone().ok_or(TlsError::NoAuthority)?;
             let trusted = certificates(&path)?;
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots(&path, &trusted)?, provider());
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(roots(&path, &trusted)?, Arc::new(provider()));
             let verifier = match mode {
                 VerifyClient::Optional => verifier.allow_unauthenticated(),
                 _ => verifier,
@@ -164,7 +160,7 @@ pub fn server(files: &ServerFiles) -> Result<ServerConfig, TlsError> {
 /// [`TlsError`] with the file that cannot be used.
 pub fn client(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
     let own = files.certfile.as_ref().map_or_else(PathBuf::new, |(path, _)| path.clone());
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .map_err(|cause| TlsError::Unusable { path: own.clone(), cause })?;
     let verifier = server_verifier(files)?;
@@ -229,14 +225,15 @@ fn server_verifier(files: &ClientFiles) -> Result<ServerVerifier, TlsError> {
             (Some(roots(path, &trusted)?), trusted)
         }
     };
-    let chain = roots.map(|roots| WebPkiServerVerifier::builder_with_provider(roots, provider()).build());
+    let chain =
+        roots.map(|roots| WebPkiServerVerifier::builder_with_provider(roots, Arc::new(provider())).build());
     let chain = chain.transpose().map_err(|cause| TlsError::Authority { path, cause })?;
     Ok(ServerVerifier {
         trusts_nobody: chain.is_none() && files.verify == VerifyServer::Name,
         chain,
         trusted,
         is_name_checked: files.verify == VerifyServer::Name,
-        provider: provider(),
+        provider: Arc::new(provider()),
     })
 }
 

@@ -97,10 +97,8 @@ impl std::fmt::Display for PasswordHash {
 fn fingerprint(text: &str) -> Option<[u8; 32]> {
     let digits: Vec<u32> =
         text.chars().filter(|c| *c != ':').map(|c| c.to_digit(16)).collect::<Option<_>>()?;
-    let bytes: Vec<u8> = digits
-        .chunks_exact(2)
-        .filter_map(|pair| u8::try_from(pair.iter().fold(0, |all, d| all * 16 + d)).ok())
-        .collect();
+    let (pairs, _) = digits.as_chunks();
+    let bytes: Vec<u8> = pairs.iter().filter_map(|[high, low]| u8::try_from(high * 16 + low).ok()).collect();
     (digits.len() == 64).then(|| bytes.try_into().ok()).flatten()
 }
 

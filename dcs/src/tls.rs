@@ -12,6 +12,12 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+/// The cryptography of all TLS connections.
+#[expect(deprecated, reason = "it has no post-quantum key exchange, but the programs have `ring` anyway")]
+pub fn provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// True if a certificate was refused only because it is a CA certificate, and it is in the trusted
 /// file. This is safe: a self-signed CA can sign any certificate anyway. Validity dates were
 /// already checked, and the handshake proves that the server has the key.

@@ -130,8 +130,8 @@ fn used_by(processes: Vec<i32>) -> BTreeSet<u32> {
     let files = mapped.iter().map(|handle| PathBuf::from(format!("{NAMED}{handle}")));
     let small = files.filter(|path| fs::metadata(path).is_ok_and(|found| found.len() < SMALL));
     let listed = small.flat_map(fs::read).flat_map(|bytes| {
-        let words = bytes.chunks_exact(4).filter_map(|word| word.try_into().ok());
-        words.map(u32::from_ne_bytes).collect::<Vec<_>>()
+        let (words, _) = bytes.as_chunks();
+        words.iter().copied().map(u32::from_ne_bytes).collect::<Vec<_>>()
     });
     listed.chain(mapped.iter().copied()).collect()
 }

@@ -110,11 +110,11 @@ fn permit_firewall(fencer: &Path) -> anyhow::Result<()> {
     std::fs::rename(&own, fencer).with_context(|| format!("replace {}", fencer.display()))
 }
 
-/// The directory of this build's programs. Tests run in its subdirectory `deps`.
+/// The directory of this build's programs. Tests run in its subdirectory `build/PACKAGE/HASH/out`.
 fn target_dir() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("find this program's own file")?;
     let dir = own.parent().context("this program's file has no directory")?;
-    let dir = if dir.ends_with("deps") { dir.parent().unwrap_or(dir) } else { dir };
+    let dir = if dir.ends_with("out") { dir.ancestors().nth(4).unwrap_or(dir) } else { dir };
     Ok(dir.to_path_buf())
 }
 

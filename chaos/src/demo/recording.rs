@@ -1,6 +1,5 @@
 //! Records the live view while a failover is played, and writes it as a moving picture (SVG).
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -43,7 +42,7 @@ impl DemoRecorder {
     ///
     /// # Errors
     /// If `matriarchctl top` does not start, or ends.
-    pub async fn run(&self, stage: &DemoCluster) -> anyhow::Result<Infallible> {
+    pub async fn run(&self, stage: &DemoCluster) -> anyhow::Result<!> {
         let (start, mut view) = (Moment::now(), LiveView::open(&stage.cluster, SIZE)?);
         let mut frame = tokio::time::interval(FRAME_INTERVAL);
         loop {

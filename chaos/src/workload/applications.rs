@@ -221,6 +221,6 @@ async fn work(
             vec![id, id + 1]
         }
     };
-    *session = Some((open, prepared)).filter(|_| kind != ApplicationKind::Reconnect);
+    *session = (kind != ApplicationKind::Reconnect).then_some((open, prepared));
     Ok(rows)
 }

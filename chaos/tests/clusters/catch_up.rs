@@ -120,7 +120,7 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
     damage(standbys[1], 7, 0, &[0; 8192]).await;
     let mut confirmed = Vec::new();
     let writes = async {
-        for id in 0.. {
+        for id in 0..=i32::MAX {
             if let Some(leader) = cluster.leader().await
                 && leader.sql(&format!("insert into written values ({id})")).await.is_ok()
             {

@@ -158,7 +158,7 @@ fn skip_timelines(seen: &Observation, used: Timeline) -> Timeline {
 /// `epoch`.
 pub fn highest_used(seen: &Observation, memory: &Memory, epoch: Option<Epoch>) -> Timeline {
     let view = seen.view();
-    let own = Some(seen.timeline()).filter(|_| seen.postgres.process == ProcessState::Postmaster);
+    let own = (seen.postgres.process == ProcessState::Postmaster).then(|| seen.timeline());
     let records = view.members.values().filter_map(|member| member.wal.timeline);
     let answers = seen.peers.values().filter_map(|peer| match &peer.answer {
         PeerReply::Answered(_, answer) => answer.timeline,

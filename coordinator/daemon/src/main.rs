@@ -237,7 +237,7 @@ fn run(program: impl Future<Output = anyhow::Result<i32>>) -> anyhow::Result<i32
 fn exec_guard(arguments: &[OsString]) -> anyhow::Error {
     let program = std::env::current_exe().map(|own| own.with_file_name("matriarch-guard"));
     let failed = program.and_then(|program| Err(Command::new(program).args(arguments).exec()));
-    let error = failed.map_or_else(|error| error, |never: std::convert::Infallible| match never {});
+    let error = failed.map_or_else(|error| error, |never: !| never);
     anyhow::anyhow!(
         "matriarch-guard cannot be started ({error}): install it in the same directory as matriarch"
     )

@@ -1,7 +1,6 @@
 //! Takes the cluster-wide lock: only one member at a time may move or delete a data directory. The
 //! lock is a key in the store with its own lease. If the job fails, the lock expires after `ttl`.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -76,12 +75,12 @@ impl LockAttempt {
     pub async fn hold<T>(&self, dcs: &Dcs, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            never = self.renew(dcs) => match never {},
+            never = self.renew(dcs) => never,
         }
     }
 
-    async fn renew(&self, dcs: &Dcs) -> Infallible {
-        let Some(session) = &self.session else { return std::future::pending().await };
+    async fn renew(&self, dcs: &Dcs) -> ! {
+        let Some(session) = &self.session else { std::future::pending::<!>().await };
         let mut interval = tokio::time::interval(session.renewal_interval());
         loop {
             interval.tick().await;

@@ -127,7 +127,7 @@ impl ServiceName {
         let work = async {
             tokio::select! {
                 biased;
-                never = self.obey_test() => match never {},
+                never = self.obey_test() => never,
                 done = work => done,
             }
         };
@@ -137,10 +137,10 @@ impl ServiceName {
     /// Panics or blocks when a test makes the file `<service>.panic` or `<service>.block` in the directory that this
     /// variable names.
     #[cfg(debug_assertions)]
-    async fn obey_test(self) -> std::convert::Infallible {
+    async fn obey_test(self) -> ! {
         const PAUSE: Duration = Duration::from_millis(200);
         let Some(dir) = std::env::var_os("MATRIARCH_TEST_SERVICE_FAULTS") else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         };
         let file = |fault: &str| std::path::Path::new(&dir).join(format!("{self:?}.{fault}"));
         loop {

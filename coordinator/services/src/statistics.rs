@@ -309,7 +309,7 @@ fn certificate_expiry_times(files: &[CertificateFile]) -> BTreeMap<String, u64> 
 fn expiry_of_each(path: &Path) -> impl Iterator<Item = u64> {
     let found = CertificateDer::pem_file_iter(path).into_iter().flatten().map_while(Result::ok);
     let read = found.filter_map(|der| Certificate::from_der(&der).ok());
-    read.map(|certificate| certificate.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+    read.map(|certificate| certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }
 
 #[cfg(test)]

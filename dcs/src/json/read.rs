@@ -66,7 +66,7 @@ pub(crate) fn view<'a>(
             }
             Some(RecordKey::Unprotected) => view.protection.unprotected = Some(value.to_owned()),
             Some(RecordKey::Secret) => {
-                view.protection.secret = Some(Secret::new(value.to_owned())).filter(|_| !value.is_empty());
+                view.protection.secret = (!value.is_empty()).then(|| Secret::new(value.to_owned()));
             }
             Some(RecordKey::Audit(name)) => {
                 view.protection.audits.insert(name, value.to_owned());

@@ -236,12 +236,10 @@ fn why_impossible(seen: &Observation, memory: &Memory, request: &Failover) -> Op
     let mut obstacles = Vec::new();
     for name in candidates(seen, &view, request) {
         let obstacle = obstacle_of_peer(seen, &view, name, false).or_else(|| switchover_obstacle(seen, name));
-        match obstacle
-            .or_else(|| request.leader.as_ref().and_then(|_| planned::obstacle(seen, &memory.leader, name)))
-        {
-            None => return None,
-            Some(obstacle) => obstacles.push(alloc::format!("{name}: {obstacle}")),
-        }
+        let obstacle = obstacle.or_else(|| {
+            request.leader.as_ref().and_then(|_| planned::obstacle(seen, &memory.leader, name))
+        })?;
+        obstacles.push(alloc::format!("{name}: {obstacle}"));
     }
     if obstacles.is_empty() {
         return Some(match (&request.candidate, &request.site) {

@@ -571,7 +571,7 @@ pub fn version_text() -> String {
 /// # Errors
 /// If another provider is already installed.
 pub fn install_tls_provider() -> anyhow::Result<()> {
-    rustls::crypto::ring::default_provider()
+    matriarch_dcs::tls::provider()
         .install_default()
         .map_err(|_| anyhow::anyhow!("two cryptographic providers were installed"))
         .context("starting TLS")

@@ -4,7 +4,6 @@
 //! REST is served during the wait. Health checks fail. `/patroni`, `/why` and the metrics say what the
 //! node waits for.
 
-use std::convert::Infallible;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,11 +78,11 @@ pub(super) async fn wait(
     let mut announcing = std::pin::pin!(async {
         tokio::time::sleep(READY_TIMEOUT).await;
         systemd::notify(SystemdState::Ready);
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     });
     loop {
         let reply = tokio::select! {
-            never = &mut announcing => match never {},
+            never = &mut announcing => never,
             reached = &mut trying => {
                 let mut reached = reached;
                 if let Ok((_, view)) = &reached
@@ -96,10 +95,10 @@ pub(super) async fn wait(
                 }
                 return reached.map(Some);
             }
-            never = &mut demoting => match never {},
-            never = &mut reporting => match never {},
-            never = &mut scaling => match never {},
-            never = &mut serving => match never {},
+            never = &mut demoting => never,
+            never = &mut reporting => never,
+            never = &mut scaling => never,
+            never = &mut serving => never,
             () = &mut catching_up => None,
             Some(PendingCommand { command, answer }) = inbox.recv() => {
                 if command != RestCommand::Reload {
@@ -161,12 +160,7 @@ async fn catch_up(node: Arc<NodeConfig>) {
 }
 
 /// Sends the event `no_writes` if the wait lasts. After a power loss of all hosts, no other daemon would.
-async fn report_outage(
-    node: Arc<NodeConfig>,
-    version: u32,
-    paths: &Paths,
-    problems: &Problems,
-) -> Infallible {
+async fn report_outage(node: Arc<NodeConfig>, version: u32, paths: &Paths, problems: &Problems) -> ! {
     tokio::time::sleep(OUTAGE_DELAY).await;
     let paths = paths.clone();
     // A node without this file has not been a member yet.
@@ -186,13 +180,8 @@ async fn report_outage(
 }
 
 /// Stops a primary at `grace_end`, and then each one that another program starts. Does nothing without it.
-async fn stop_primaries(
-    paths: &Paths,
-    scope: &str,
-    grace_end: Option<Moment>,
-    problems: &Problems,
-) -> std::convert::Infallible {
-    let Some(grace_end) = grace_end else { return std::future::pending().await };
+async fn stop_primaries(paths: &Paths, scope: &str, grace_end: Option<Moment>, problems: &Problems) -> ! {
+    let Some(grace_end) = grace_end else { std::future::pending::<!>().await };
     tokio::time::sleep(Moment::now().until(grace_end)).await;
     loop {
         stop_primary(paths, scope, "the store cannot be reached, and the leader is not known", problems)
@@ -417,7 +406,7 @@ impl EarlyRest {
     }
 
     /// Serves REST until this future is dropped, which frees the port.
-    async fn serve(&self) -> Infallible {
+    async fn serve(&self) -> ! {
         tokio::time::sleep(START_DELAY).await;
         if let Some(process) = &self.health_checks {
             process.ended().await;

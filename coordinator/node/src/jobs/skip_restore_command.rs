@@ -5,7 +5,6 @@
 //! command may work only as Postgres calls it, so it is skipped only when it hangs.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -212,7 +211,7 @@ pub async fn skip_until_streaming(paths: &Paths, at_once: bool) {
             limit = (limit * 2).min(archive_commands::COMMAND_TIMEOUT);
         }
     };
-    let Err(error): anyhow::Result<Infallible> = watch.await;
+    let Err(error): anyhow::Result<!> = watch.await;
     tracing::warn!("streaming may have to wait for the archive: {error:#}");
 }
 

@@ -100,7 +100,7 @@ impl Authority {
     pub fn check(&self, issued: &str, names: &BTreeSet<String>, time: Duration) -> anyhow::Result<()> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.root.as_bytes())?)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(matriarch_dcs::tls::provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
         let certificate = CertificateDer::from_pem_slice(issued.as_bytes())?;
         // A clock that is far behind must not replace a certificate that the other hosts accept.

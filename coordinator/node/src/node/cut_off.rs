@@ -6,7 +6,6 @@
 //! they wait for a commit or for the read lease.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,7 +128,7 @@ async fn check_store(epoch: Epoch, members: &mut HostContact, dcs: &Dcs, report:
             // Read again, because a late answer to the first read may be older than the next leader.
             tokio::select! {
                 () = confirmed() => {}
-                never = report.turn_clients_away(members) => match never {},
+                never = report.turn_clients_away(members) => never,
             }
             report.publish(false);
         }
@@ -148,7 +147,7 @@ struct CutOffReport {
 
 impl CutOffReport {
     /// Makes clients try another server while the members are silent. Standbys that are back must be able to connect.
-    async fn turn_clients_away(&self, members: &mut HostContact) -> Infallible {
+    async fn turn_clients_away(&self, members: &mut HostContact) -> ! {
         let (mut disconnected, mut has_warned) = (BTreeSet::new(), false);
         loop {
             let was_silent = members.silence().is_some();

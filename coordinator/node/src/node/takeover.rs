@@ -356,7 +356,7 @@ async fn refused_replication(settings: &Settings) -> Option<String> {
 fn refusal(output: &str) -> Option<&str> {
     let (_, why) = output.split_once("failed: ")?;
     let why = why.lines().next()?;
-    let (_, text) = why.split_once(":  ").or_else(|| Some(("", why)).filter(|_| why.contains("password")))?;
+    let (_, text) = why.split_once(":  ").or_else(|| why.contains("password").then_some(("", why)))?;
     (!text.contains("pg_hba.conf") && !text.contains("max_wal_senders")).then_some(text)
 }
 

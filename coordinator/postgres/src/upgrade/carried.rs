@@ -111,10 +111,11 @@ impl CarriedState {
 /// Reads `replorigin_checkpoint`: a magic number, one `ReplicationStateOnDisk` for each origin, and a checksum
 /// (`replication/logical/origin.c`).
 fn origin_progress(bytes: &[u8]) -> BTreeMap<u16, Lsn> {
-    let entry = |entry: &[u8]| {
+    let entry = |entry: &[u8; 16]| {
         Some((u16::from_ne_bytes(*entry.first_chunk()?), Lsn(u64::from_ne_bytes(*entry.last_chunk()?))))
     };
-    bytes.get(4..).unwrap_or_default().chunks_exact(16).filter_map(entry).collect()
+    let (entries, _) = bytes.get(4..).unwrap_or_default().as_chunks::<16>();
+    entries.iter().filter_map(entry).collect()
 }
 
 /// If there are logical slots: begins a smart shutdown, ends all sessions that can write, and waits for the consumers.

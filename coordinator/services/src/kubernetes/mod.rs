@@ -4,7 +4,6 @@
 pub mod helm;
 pub mod secrets;
 
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -139,8 +138,8 @@ async fn attempt<T>(
 }
 
 /// Reports too few pods and missing rights while the daemon waits for the store.
-pub async fn watch_replicas(node: &NodeConfig, problems: &Problems) -> Infallible {
-    let Some(set) = &node.matriarch.statefulset else { return std::future::pending().await };
+pub async fn watch_replicas(node: &NodeConfig, problems: &Problems) -> ! {
+    let Some(set) = &node.matriarch.statefulset else { std::future::pending::<!>().await };
     loop {
         attempt(problems, Kind::UpdateServices, async { Objects::new(set)?.replicas(problems).await }).await;
         tokio::time::sleep(INTERVAL).await;

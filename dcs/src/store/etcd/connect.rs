@@ -77,7 +77,7 @@ impl EtcdCredentials {
     }
 
     fn tls(&self) -> Result<ClientConfig, String> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::tls::provider());
         let authority = match &self.cacert {
             Some(path) => Some(path.as_path()),
             None => SYSTEM_AUTHORITIES.iter().map(Path::new).find(|path| path.exists()),

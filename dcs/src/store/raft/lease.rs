@@ -141,8 +141,7 @@ impl Renewals {
     }
 
     fn merge(&mut self, table: &[u8], now: Moment) {
-        for row in numbers(table).chunks_exact(2) {
-            let [lease, age] = row else { continue };
+        for [lease, age] in numbers(table).as_chunks().0 {
             let last = now - Duration::from_nanos(age.cast_unsigned());
             match *lease {
                 EVERY_LEASE => self.unknown = self.unknown.max(last),
@@ -154,8 +153,8 @@ impl Renewals {
 
 /// Reads numbers of eight bytes.
 pub(crate) fn numbers(bytes: &[u8]) -> Vec<i64> {
-    let eight = |part: &[u8]| part.try_into().map(i64::from_be_bytes).unwrap_or_default();
-    bytes.chunks_exact(8).map(eight).collect()
+    let (numbers, _) = bytes.as_chunks();
+    numbers.iter().copied().map(i64::from_be_bytes).collect()
 }
 
 #[cfg(test)]

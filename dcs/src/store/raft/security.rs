@@ -135,7 +135,7 @@ fn tls(tls: &RaftTls) -> Result<(TlsConnector, TlsAcceptor), StoreError> {
         roots.add(root).map_err(|error| cacert(error.to_string()))?;
     }
     let roots = Arc::new(roots);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::tls::provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
     let verifier = verifier.build().map_err(|error| cacert(error.to_string()))?;
     let versions = |error: rustls::Error| settings("raft.cert", error.to_string());

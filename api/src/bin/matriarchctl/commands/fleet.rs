@@ -1,6 +1,5 @@
 //! `list --all`: one line for each cluster of a store or of a list of addresses, the worst first.
 
-use std::convert::Infallible;
 use std::io::IsTerminal as _;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -278,7 +277,7 @@ async fn serve(fleet: &Fleet, address: SocketAddr) -> anyhow::Result<()> {
             let current = current.clone();
             let service = hyper::service::service_fn(move |_| {
                 let html = axum::response::Html(current.borrow().clone());
-                std::future::ready(Ok::<_, Infallible>(axum::response::IntoResponse::into_response(html)))
+                std::future::ready(Ok::<_, !>(axum::response::IntoResponse::into_response(html)))
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())

@@ -67,7 +67,7 @@ impl CatalogReader {
             self.catalog = Some(catalog);
         }
         // A smart shutdown would wait for the session, and only a leader's record announces one.
-        self.source = Some(source).filter(|_| epoch.is_some());
+        self.source = epoch.is_some().then_some(source);
         Ok(())
     }
 }
