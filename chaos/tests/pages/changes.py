@@ -15,7 +15,7 @@ def run(members):
     show(n1, PAGE.block("log_temp_files"), "Applied on n1, n2 and n3")
     show(n1, PAGE.block("-s work_mem"), "postgresql.parameters", fill={"matriarchctl": "! matriarchctl"})
     show(n2, PAGE.block("matriarchctl changes"), "log_temp_files")
-    number = json.loads(n2.run("matriarchctl --json changes"))["result"][-1]["number"]
+    number = json.loads(n2.run("matriarchctl changes -f json"))["result"][-1]["number"]
     play(n2, PAGE.block("--before"), "Applied on", fill={"NUMBER": str(number)})
     assert all(sql(host, "show log_temp_files") == "-1" for host in members)
 
