@@ -78,92 +78,6 @@ fn refusal_of_line(line: &str) -> Option<String> {
     Some(format!("has {bad_option:?} after its method, where only options such as map=name are allowed"))
 }
 
-/// A role that must be able to log in.
-#[derive(Debug, Clone, Copy)]
-pub struct RequiredLogin<'a> {
-    /// The client address. `None` for a socket.
-    pub address: Option<IpAddr>,
-    /// The database. `None` for physical replication.
-    pub database: Option<&'a str>,
-    /// Its name.
-    pub role: &'a str,
-}
-
-/// Returns true if these lines certainly refuse the role: the first matching line rejects it, or no
-/// line matches. Groups, regular expressions, host names and included files count as access,
-/// because only the server can evaluate them.
-#[must_use]
-pub fn rejects(lines: &[String], login: &RequiredLogin<'_>) -> bool {
-    for line in join_continued(&lines.join("\n")).lines() {
-        let Ok(fields) = fields(line) else { return false };
-        match line_matches(&fields, login) {
-            // A connection with the other kind of encryption does not match `hostssl` or `hostnossl`.
-            Some(true) => {
-                let is_for_all = fields.first().is_none_or(|connection| !connection.ends_with("ssl"));
-                return is_for_all && fields.iter().any(|field| field == "reject");
-            }
-            Some(false) => {}
-            None => return false,
-        }
-    }
-    true
-}
-
-/// Returns true if a line matches this role. `None` if only the server can decide.
-fn line_matches(fields: &[String], login: &RequiredLogin<'_>) -> Option<bool> {
-    let [connection, databases, roles, rest @ ..] = fields else {
-        // An empty line or a comment.
-        return if fields.is_empty() { Some(false) } else { None };
-    };
-    if (connection == "local") != login.address.is_none() || connection == "hostgssenc" {
-        return Some(false);
-    }
-    let database = match login.database {
-        Some(name) => list_matches(databases, |word| {
-            word == "all" || word == name || (word == "sameuser" && name == login.role)
-        }),
-        None => list_matches(databases, |word| word == "replication"),
-    };
-    let role = list_matches(roles, |word| word == "all" || word == login.role);
-    let address = login.address.map_or(Some(true), |address| covers(rest, address));
-    let all = [database, role, address];
-    if all.contains(&Some(false)) { Some(false) } else { all.iter().all(Option::is_some).then_some(true) }
-}
-
-/// Returns true if the list contains a matching word. `None` if it contains a word that only the
-/// server can evaluate.
-fn list_matches(list: &str, is_match: impl Fn(&str) -> bool) -> Option<bool> {
-    let mut words = list.split(',').map(str::trim);
-    if words.clone().any(is_match) {
-        return Some(true);
-    }
-    let unclear =
-        words.any(|word| word.starts_with(['+', '/', '@']) || matches!(word, "samerole" | "samegroup"));
-    (!unclear).then_some(false)
-}
-
-/// Returns true if the address of a line includes this one.
-fn covers(rest: &[String], address: IpAddr) -> Option<bool> {
-    let first = rest.first()?;
-    if first == "all" || (first == "samehost" && address.is_loopback()) {
-        return Some(true);
-    }
-    let bits = |ip: IpAddr| match ip {
-        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96, 32),
-        IpAddr::V6(ip) => (ip.to_bits(), 128),
-    };
-    let (network, length) = match first.split_once('/') {
-        Some((ip, length)) => (ip.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?),
-        None => {
-            let (ip, mask) = (first.parse::<IpAddr>().ok()?, rest.get(1)?.parse::<IpAddr>().ok()?);
-            (ip, bits(mask).0.leading_ones())
-        }
-    };
-    let shift = 128_u32.checked_sub(length)?;
-    let prefix = |ip: IpAddr| bits(ip).0.checked_shr(shift).unwrap_or(0);
-    Some(network.is_ipv4() == address.is_ipv4() && prefix(network) == prefix(address))
-}
-
 fn address_refusal<'a>(address: &str, rest: &mut impl Iterator<Item = &'a str>) -> Option<String> {
     if let Some((ip, bits)) = address.split_once('/') {
         let max_bits = match ip.split('%').next().unwrap_or_default().parse() {
@@ -196,7 +110,7 @@ fn is_short_ipv4(ip: &str) -> bool {
 }
 
 /// Splits a line into fields. A list is one field. An error means an open quotation mark.
-fn fields(line: &str) -> Result<Vec<String>, ()> {
+pub(crate) fn fields(line: &str) -> Result<Vec<String>, ()> {
     let mut fields = Vec::new();
     let mut field = String::new();
     let mut begun = false;
@@ -256,43 +170,6 @@ mod tests {
     #[test]
     fn a_line_can_be_continued() {
         assert_eq!(refusal("host all all 10.0.0.0/8 \\\n  scram-sha-256"), None);
-    }
-
-    #[test]
-    fn whether_a_role_is_kept_out_is_known_only_where_it_is_certain() {
-        let out = |lines: &[&str], address: Option<&str>, database| {
-            let address = address.map(|ip| ip.parse().unwrap());
-            let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-            rejects(&lines, &RequiredLogin { address, database, role: "postgres" })
-        };
-        let here = Some("127.0.0.1");
-        for lines in [
-            &["host app app 10.0.0.0/8 scram-sha-256"][..],
-            &["# nothing"],
-            &["host all all 10.0.0.0/8 md5", "local all all peer"],
-            &["host all postgres 127.0.0.0/8 reject", "host all all all trust"],
-            &["host replication postgres all trust"],
-            &["host all all ::1/128 trust", "host all all 10.0.0.0 255.0.0.0 trust"],
-        ] {
-            assert!(out(lines, here, Some("postgres")), "{lines:?}");
-        }
-        for lines in [
-            &["host app app 10.0.0.0/8 md5\nhost all all 127.0.0.0/8 scram-sha-256"][..],
-            &["host app,postgres \"postgres\" 0.0.0.0/0 md5"],
-            &["host all +admins 127.0.0.1/32 md5"],
-            &["host all /^post.*$ samehost md5"],
-            &["host all all db1.example.com md5"],
-            &["host all all 127.0.0.0 255.0.0.0 md5"],
-            &["host sameuser all all md5"],
-            &["include more.conf"],
-            &["hostnossl all all 0.0.0.0/0 reject", "hostssl all all 0.0.0.0/0 scram-sha-256"],
-        ] {
-            assert!(!out(lines, here, Some("postgres")), "{lines:?}");
-        }
-        assert!(!out(&["local all all peer"], None, Some("postgres")));
-        assert!(out(&["host all all all md5"], None, Some("postgres")));
-        assert!(out(&["host all all all md5"], here, None), "all is not for replication");
-        assert!(!out(&["host replication all all md5"], here, None));
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod dump;
 mod environment;
 mod generations;
 pub mod hba;
+pub mod hba_login;
 mod hooks;
 mod invitation;
 mod keyring;

@@ -53,6 +53,12 @@ pub fn check(view: &ClusterView, after: &Value, rule: IfIgnored) -> Result<Remar
         return Err(ChangeError::Refused(problem));
     }
     let mut remarks = Remarks { ignored: Vec::new(), warnings: change::warnings(before, after) };
+    if let Some(site) = after.get("preferred_site").filter(|site| before.get("preferred_site") != Some(site))
+        && let Some(site) = site.as_str()
+        && view.members.values().all(|member| member.site.as_deref() != Some(site))
+    {
+        remarks.warnings.push(format!("preferred_site is {site}, but no member is there"));
+    }
     remarks.add_ignored(change::ignored(before, after), rule)?;
     Ok(remarks)
 }

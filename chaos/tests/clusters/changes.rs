@@ -76,12 +76,25 @@ async fn each_way_has_a_true_verdict(cluster: &Cluster) {
     let (file, proposal) = (cluster.dir().join("settings.yml"), cluster.dir().join("proposal.yml"));
     let (leader, _) = cluster.roles().await.unwrap();
     let before = settings(cluster).await;
+    let parameter = |name: &str, value: &str| json!({"postgresql": {"parameters": {name: value}}});
     // Each has a valid part too, which must not be applied.
     let bad = [
         (json!({"postgresql": {"parameters": {"wrk_mem": "1MB"}}}), "wrk_mem"),
         (json!({"postgresql": {"parameters": {"temp_buffers": "much"}}}), "temp_buffers"),
         (json!({"postgresql": {"parameters": {"work_mem": "9MB"}}}), "the node's file has"),
         (json!({"postgresql": {"pg_hba": ["local all all reject"]}}), "pg_hba"),
+        (parameter("ssl_cert_file", "/absent.crt"), "ends the built-in TLS"),
+        (parameter("superuser_reserved_connections", "200"), "must be less than"),
+        (parameter("default_table_access_method", "heep"), "heep"),
+        (parameter("plpgsql.variable_conflict", "banana"), "banana"),
+        (parameter("pg_stat_statements.max", "abc"), "pg_stat_statements.max"),
+        (parameter("data_directory", "/srv"), "data_dir"),
+        (
+            json!({"postgresql": {"pg_hba": ["local all all peer", "host all all all md5", "hostssl replication all all cert"]}}),
+            "keeps this member out",
+        ),
+        (json!({"backup": {"repository": "/usr/backups"}}), "cannot be written"),
+        (json!({"roles": {"a": {"member_of": ["b"]}, "b": {"member_of": ["a"]}}}), "member of itself"),
         (json!({"postgresql": {"ttl": 20}}), "ttl"),
         (json!({"temp_buffers": "9MB"}), "postgresql.parameters"),
         (json!({"synchronous_mod": "on"}), "synchronous_mode"),
@@ -105,6 +118,13 @@ async fn each_way_has_a_true_verdict(cluster: &Cluster) {
     let (code, said) = ctl(cluster, "edit-config --force -p temp_buffers=9MB").await;
     assert!(code == 0 && said.contains("Applied on n1, n2 and n3."), "{said}");
     assert_everywhere(cluster, "temp_buffers", "9MB").await;
+    for (zone, status) in [("Asia/Tokyo", 200), ("Europe/Berln", 400)] {
+        assert_eq!(
+            leader.send("PATCH", "/config", &parameter("timezone", zone)).await.unwrap().status,
+            status
+        );
+        assert_everywhere(cluster, "timezone", "Asia/Tokyo").await;
+    }
     let change = json!({"postgresql": {"parameters": {"geqo": "off"}}, "of_a_tool": 1});
     let answer = leader.send("PATCH", "/config", &change).await.unwrap();
     assert_eq!((answer.status, &answer.json()["of_a_tool"]), (200, &json!(1)));

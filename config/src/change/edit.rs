@@ -21,25 +21,69 @@ pub(crate) enum Spelling {
     AsPatronictl,
 }
 
+/// The parameters in which double quotes keep the capitals of a name.
+const LISTS_OF_NAMES: [&str; 2] = ["search_path", "temp_tablespaces"];
+
 /// Reads the value of an option such as `--set`, and puts it at `path`. An empty text removes the setting.
 ///
 /// # Errors
-/// If the text is not YAML.
+/// If the text is not YAML, or a mistyped parameter is to be removed.
 pub fn set(document: &mut Value, path: &str, text: &str) -> Result<(), Problems> {
     let mut keys: Vec<&str> = path.split('.').collect();
-    // The name of a parameter can have dots.
-    if keys.get(..2).is_some_and(has_parameters) {
-        keys = path.splitn(3, '.').collect();
+    let stored: Option<String>;
+    let mut parameter = None;
+    if let [section, parameters, ..] = keys[..]
+        && has_parameters(&[section, parameters])
+        && let Some(name) = path.splitn(3, '.').nth(2)
+    {
+        // The name of a parameter can have dots, and its case does not matter.
+        let all = document.get(section).and_then(|it| it.get(parameters)?.as_object());
+        let mut names = all.filter(|all| !all.contains_key(name)).into_iter().flat_map(Map::keys);
+        stored = names.find(|it| it.eq_ignore_ascii_case(name)).cloned();
+        keys = vec![section, parameters, stored.as_deref().unwrap_or(name)];
+        parameter = Some(name.to_lowercase());
     }
-    let value = match text.trim() {
-        "" => Value::Null,
-        _ => settings_json(&parse(text, "text")?, &keys, Spelling::AsPatronictl),
-    };
+    let value = typed_value(text, &keys, parameter.as_deref())?;
     let is_absent = keys.iter().try_fold(&*document, |section, key| section.get(key)).is_none();
     if !(value.is_null() && is_absent) {
         put(document, &keys, value);
+        return Ok(());
     }
-    Ok(())
+    let error =
+        |found: &str, advice: String| Err(Problem::error(&ValueOrigin::Document, path, found, advice).into());
+    match parameter.as_deref().and_then(postgres_parameters::similar_name) {
+        Some(name) => error("is not a Postgres parameter", format!("did you mean {name}?")),
+        None if postgres_parameters::is_parameter(path) => {
+            error("is not a known setting", format!("write it as postgresql.parameters.{path}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Reads a value from a command line. It has no comments, and a parameter is text unless it is quoted.
+fn typed_value(text: &str, keys: &[&str], parameter: Option<&str>) -> Result<Value, Problems> {
+    let typed = text.trim();
+    if typed.is_empty() {
+        return Ok(Value::Null);
+    }
+    let parsed = parse(text, "text");
+    let is_literal = match parsed.as_ref().map(|node| &node.shape) {
+        Ok(YamlValue::Text { plain: true, .. }) => true,
+        Ok(YamlValue::Text { text: inner, .. }) => {
+            parameter.is_some_and(|name| LISTS_OF_NAMES.contains(&name))
+                && typed.starts_with('"')
+                && !inner.contains([',', '"'])
+                && !inner.is_empty()
+        }
+        Ok(YamlValue::Null) => typed.starts_with('#'),
+        Ok(YamlValue::List(_)) => false,
+        Ok(YamlValue::Map(_)) | Err(_) => parameter.is_some() && !typed.starts_with(['\'', '{']),
+    };
+    if !is_literal {
+        return Ok(settings_json(&parsed?, keys, Spelling::AsPatronictl));
+    }
+    let literal = if parameter == Some("log_line_prefix") { text } else { typed };
+    Ok(scalar(literal, keys, Spelling::AsPatronictl))
 }
 
 /// Reads the text of a file as a patch. Only the word null removes a section, as in `patronictl`.

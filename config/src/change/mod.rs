@@ -29,6 +29,9 @@ const MAX_UNKNOWN: usize = 50;
 /// The most problems in one message.
 const MAX_NAMED: usize = 5;
 
+const OF_TRANSACTIONS: [&str; 3] =
+    ["transaction_isolation", "transaction_read_only", "transaction_deferrable"];
+
 /// The settings that commands change. A file or a way back would undo a pause or a promotion.
 pub const SET_BY_COMMANDS: [(&str, &str); 5] = [
     ("copy_of", "matriarchctl edit-config"),
@@ -93,6 +96,12 @@ pub fn ignored(before: &Value, after: &Value) -> Vec<String> {
             Some(managed) if !managed.accepts.accepts(value) => {
                 Some(managed.refusal(&entry.place, &path, value))
             }
+            None if ["data_directory", "config_file"].contains(&name.as_str()) => {
+                Some(warning("is ignored", "set postgresql.data_dir or config_dir in each node's file"))
+            }
+            None if OF_TRANSACTIONS.contains(&name.as_str()) => {
+                Some(warning("is set anew by each transaction", &format!("set default_{name}")))
+            }
             None if name == "synchronous_standby_names"
                 && config.synchronous.mode != SynchronousMode::Off =>
             {
@@ -104,6 +113,10 @@ pub fn ignored(before: &Value, after: &Value) -> Vec<String> {
             _ => postgres_parameters::mistyped(&entry.place, &path, &name),
         });
     }
+    if read::integer(&tree, "synchronous_node_count").is_some_and(|count| count < 1) {
+        let (found, advice) = ("is at least 1", "to wait for no standby, set synchronous_mode to off");
+        problems.push(Problem::warning(&ValueOrigin::Document, "synchronous_node_count", found, advice));
+    }
     let mut found = about(&changed, problems);
     found.extend(timing.iter().map(sentence));
     found
@@ -113,9 +126,25 @@ pub fn ignored(before: &Value, after: &Value) -> Vec<String> {
 #[must_use]
 pub fn warnings(before: &Value, after: &Value) -> Vec<String> {
     let mut found = about(&set_by(before, after), risks(after));
-    for change in changes(before, after).iter().filter(|change| change.after.is_null()) {
-        if let ["postgresql", file @ ("pg_hba" | "pg_ident")] = change.keys[..] {
-            found.push(format!("without {}, each member keeps its {file}.conf as it is now", change.path));
+    for change in changes(before, after) {
+        let is_empty = change.after.is_null() || change.after.as_array().is_some_and(Vec::is_empty);
+        match change.keys[..] {
+            ["postgresql", file @ ("pg_hba" | "pg_ident")] if is_empty => {
+                found
+                    .push(format!("without {}, each member keeps its {file}.conf as it is now", change.path));
+            }
+            ["postgresql", "parameters", name] => {
+                let sections = after.get("postgresql").and_then(Value::as_object).into_iter().flatten();
+                for (section, all) in sections.filter(|(section, _)| section.starts_with("parameters_")) {
+                    let mut names = all.as_object().into_iter().flat_map(serde_json::Map::keys);
+                    if names.any(|other| other.eq_ignore_ascii_case(name)) {
+                        found.push(format!(
+                            "postgresql.{section} overrides {name} on the members with that role"
+                        ));
+                    }
+                }
+            }
+            _ => {}
         }
     }
     found
@@ -139,7 +168,7 @@ pub fn ignored_by(node: &NodeConfig, server_major: u32, before: &Value, after: &
         } else if let Some(key) = node.own_settings.overriding(change, &tree) {
             let advice = match key.as_str() {
                 "postgresql.pg_hba" | "postgresql.pg_ident" => {
-                    "run matriarchctl move-rules on each member first"
+                    "make the rules in all files the same, and run matriarchctl move-rules on each member"
                 }
                 _ => "remove it there and reload, or if that is intended, add it to matriarch.per_member",
             };

@@ -217,6 +217,32 @@ fn only_the_word_null_removes_a_section() {
 }
 
 #[test]
+fn a_parameter_on_a_command_line_stays_as_it_was_typed() {
+    let set = |document: &mut Value, name: &str, text: &str| {
+        edit::set(document, &format!("postgresql.parameters.{name}"), text).map_err(|it| it.to_string())
+    };
+    for (name, typed, stored) in [
+        ("log_line_prefix", "db=%d #%l ", "db=%d #%l "),
+        ("log_line_prefix", "%m [%p]: ", "%m [%p]: "),
+        ("log_line_prefix", "'%m '", "%m "),
+        ("statement_timeout", "#60s", "#60s"),
+        ("search_path", "\"MySchema\"", "\"MySchema\""),
+        ("search_path", "\"$user\", public", "\"$user\", public"),
+        ("search_path", "\"a, b\"", "a, b"),
+        ("work_mem", " 8MB ", "8MB"),
+    ] {
+        let mut document = json!({});
+        set(&mut document, name, typed).unwrap();
+        assert_eq!(document["postgresql"]["parameters"][name], stored, "{typed}");
+    }
+    let mut document = json!({"postgresql": {"parameters": {"TimeZone": "UTC"}}});
+    set(&mut document, "timezone", "").unwrap();
+    assert_eq!(document, json!({}));
+    assert!(set(&mut document, "wrk_mem", "").unwrap_err().contains("did you mean work_mem"));
+    assert!(edit::set(&mut document, "work_mem", "").is_err());
+}
+
+#[test]
 fn oversized_settings_are_refused_by_their_size() {
     for (count, name, words) in [(50_000, "my.p", "50000 parameters"), (51, "p", "does not know")] {
         let all: Value = (0..count).map(|number| (format!("{name}{number}"), 1)).collect();

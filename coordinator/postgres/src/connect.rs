@@ -238,6 +238,17 @@ enum TlsAttempts {
     Tls,
 }
 
+impl ConnectTarget {
+    /// Whether it connects with TLS. `None` if it tries both.
+    pub fn has_tls(&self) -> Option<bool> {
+        match attempts(self.host(), &self.login().options) {
+            TlsAttempts::Plain => Some(false),
+            TlsAttempts::Tls => Some(true),
+            TlsAttempts::PlainFirst | TlsAttempts::TlsFirst => None,
+        }
+    }
+}
+
 /// Returns the order for this host and `sslmode`. The default is `prefer`. On the local host, the
 /// default is to try without TLS first, because that is faster and the network is not used.
 fn attempts(host: &str, options: &BTreeMap<String, String>) -> TlsAttempts {

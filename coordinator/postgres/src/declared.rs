@@ -43,6 +43,20 @@ pub async fn may_log_in(session: &PostgresSession, role: &str) -> Result<Option<
     Ok(rows(session, &sql).await?.first().map(|[may]| may == "t"))
 }
 
+/// Returns the roles of which this one is a member, directly or not. Being a superuser does not count.
+///
+/// # Errors
+/// If the query fails.
+pub async fn groups(session: &PostgresSession, role: &str) -> Result<Vec<String>, QueryError> {
+    let sql = format!(
+        "WITH RECURSIVE own (id) AS (SELECT oid FROM pg_roles WHERE rolname = {} \
+         UNION SELECT roleid FROM pg_auth_members JOIN own ON member = id) \
+         SELECT rolname FROM pg_roles JOIN own ON oid = id",
+        literal(role)
+    );
+    Ok(rows(session, &sql).await?.into_iter().map(|[name]| name).collect())
+}
+
 /// Creates a role that may log in and has no password, unless it exists.
 ///
 /// # Errors

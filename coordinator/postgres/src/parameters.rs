@@ -142,7 +142,8 @@ impl ConfigErrorMessage {
         Some(Self(std::iter::once(what).chain(more).collect::<Vec<_>>().join(": ")))
     }
 
-    fn names(&self, name: &str) -> bool {
+    /// True if it is about this parameter, whose name is in lower case.
+    pub fn names(&self, name: &str) -> bool {
         self.0.to_lowercase().contains(&format!("\"{name}\""))
     }
 }
@@ -195,7 +196,8 @@ pub async fn pending_restart(
     let rows = session
         .simple(
             "SELECT lower(name), setting, unit, vartype, current_setting(name), \
-             CASE WHEN is_ours THEN setting <> coalesce(in_file, '') ELSE pending_restart END, \
+             CASE WHEN is_ours THEN setting <> coalesce(in_file, '') \
+             ELSE pending_restart AND (source <> 'default' OR in_file IS NOT NULL) END, \
              source = 'override', in_file, \
              min_val, max_val, array_to_string(enumvals, ',') \
              FROM pg_settings s, \

@@ -141,28 +141,38 @@ const SETTINGS_ACCEPTED: &str = "startup process";
 /// Minimum of `shared_buffers`, in blocks.
 const MIN_BUFFERS: f64 = 16.0;
 
-/// Returns why the server would not start with `new`. Returns `None` if it also fails with `old`,
-/// because then the cause is the host or the test.
-pub async fn refusal(paths: &Paths, old: &Conf, new: &Conf) -> Option<String> {
-    if let Some(why) = unwritable_directory(paths, new).filter(|_| unwritable_directory(paths, old).is_none())
-    {
-        return Some(why);
-    }
-    let delay = |conf: &Conf| quantity::in_unit(conf.parameters.get("pre_auth_delay")?, "s");
-    if delay(new) > delay(old).or(Some(0.0)) {
-        return Some(
-            "pre_auth_delay makes each login wait, and matriarch could not log in before its timeout"
-                .to_owned(),
-        );
-    }
-    let why = start(paths, new, &old.parameters).await?;
-    match start(paths, old, &old.parameters).await {
-        None => Some(why),
-        Some(_) => None,
-    }
+/// What a start without data has shown.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Trial {
+    /// Why the server would not start.
+    pub refusal: Option<String>,
+    /// What it warns about.
+    pub warnings: Vec<ConfigErrorMessage>,
 }
 
-/// Starts the server once and returns its error about the settings.
+/// Tries the server with `new`. A failure that it also has with `old` does not count, because then the cause is the
+/// host or the test.
+pub async fn trial(paths: &Paths, old: &Conf, new: &Conf) -> Trial {
+    let delay = |conf: &Conf| quantity::in_unit(conf.parameters.get("pre_auth_delay")?, "s");
+    let slow = "pre_auth_delay makes each login wait, and matriarch could not log in before its timeout";
+    let refusal = unwritable_directory(paths, new)
+        .filter(|_| unwritable_directory(paths, old).is_none())
+        .or_else(|| (delay(new) > delay(old).or(Some(0.0))).then(|| slow.to_owned()));
+    if refusal.is_some() {
+        return Trial { refusal, warnings: Vec::new() };
+    }
+    let log = start(paths, new, &old.parameters).await.unwrap_or_default();
+    let mut refusal = error_in(&log);
+    if refusal.is_some()
+        && start(paths, old, &old.parameters).await.is_some_and(|log| error_in(&log).is_some())
+    {
+        refusal = None;
+    }
+    let warnings = log.lines().filter_map(|line| line.strip_prefix("WARNING:"));
+    Trial { refusal, warnings: warnings.map(|text| ConfigErrorMessage(text.trim().to_owned())).collect() }
+}
+
+/// Starts the server once and returns its log.
 async fn start(paths: &Paths, conf: &Conf, current: &BTreeMap<String, String>) -> Option<String> {
     let (owned, wanted) = (paths.clone(), conf.clone());
     let made = run_blocking(move || ScratchDir::make(&owned, &wanted)).await;
@@ -194,7 +204,11 @@ async fn start(paths: &Paths, conf: &Conf, current: &BTreeMap<String, String>) -
         .in_c_locale();
     let stderr = program.run(DRY_START_TIMEOUT).await.ok().map(|output| output.errors());
     let _ = run_blocking(move || scratch.remove()).await;
-    let stderr = stderr?;
+    stderr
+}
+
+/// Returns the error about the settings in the log of a start.
+fn error_in(stderr: &str) -> Option<String> {
     let lines: Vec<&str> = stderr.lines().collect();
     // The server starts despite invalid lines in `pg_ident.conf`, but the users in them cannot log
     // in.
@@ -209,7 +223,9 @@ async fn start(paths: &Paths, conf: &Conf, current: &BTreeMap<String, String>) -
     let usual = ["starting PostgreSQL", "listening on"];
     let relevant: Vec<&str> =
         lines.into_iter().filter(|line| !usual.iter().any(|word| line.contains(word))).collect();
-    let why = ConfigErrorMessage::read(&relevant.join("\n"))?.0;
+    // Limits that contradict each other are reported without a level.
+    let early = || relevant.iter().find_map(|line| Some(line.strip_prefix("postgres: ")?.to_owned()));
+    let why = ConfigErrorMessage::read(&relevant.join("\n")).map(|message| message.0).or_else(early)?;
     // The running server may have changed the control file during the copy.
     (!why.contains("control file")).then_some(why)
 }
@@ -232,6 +248,12 @@ fn memory(wanted: &BTreeMap<String, String>, current: &BTreeMap<String, String>)
     overrides
 }
 
+/// Returns why a directory can neither be written nor be created. Blocking.
+pub fn why_unwritable(directory: &Path) -> Option<io::Error> {
+    let there = directory.ancestors().find(|above| above.exists())?;
+    Some(rustix::fs::access(there, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK).err()?.into())
+}
+
 /// Returns why the server could not make its sockets or its log. The test server has others.
 fn unwritable_directory(paths: &Paths, conf: &Conf) -> Option<String> {
     let sockets = conf.parameters.get("unix_socket_directories").map_or("", String::as_str).split(',');
@@ -239,9 +261,7 @@ fn unwritable_directory(paths: &Paths, conf: &Conf) -> Option<String> {
         sockets.map(|one| Path::new(one.trim().trim_matches('"'))).filter(|one| one.is_absolute());
     let refused = sockets.find_map(|directory| {
         // The daemon creates missing directories before a start.
-        let there = directory.ancestors().find(|above| above.exists())?;
-        let error =
-            rustix::fs::access(there, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK).err()?;
+        let error = why_unwritable(directory)?;
         Some(format!(
             "unix_socket_directories names {}, where the server cannot write: {error}",
             directory.display()

@@ -2,6 +2,8 @@
 //! (docs/src/decisions/0181-one-way-for-changes.md).
 
 pub mod file;
+pub mod lock_out;
+mod parameters;
 pub mod trial;
 
 use std::collections::BTreeSet;

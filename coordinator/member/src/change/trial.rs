@@ -1,34 +1,41 @@
 //! Tries new settings of the cluster on this member before they are written, because a bad value could stop all
 //! members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpListener};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::ensure;
 use matriarch_api::change::check::settings_of;
 use matriarch_api::command::config::MemberFindings;
-use matriarch_config::hba::{RequiredLogin, rejects};
-use matriarch_config::{Declarations, Secret, change};
+use matriarch_config::{Declarations, Repository, Secret, change};
 use matriarch_dcs::ClusterView;
 use matriarch_postgres::conf::Conf;
-use matriarch_postgres::parameters::ParameterCatalog;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::roles::CHECK_ROLE;
 use matriarch_postgres::{declared, run_blocking, start_check};
 use serde_json::Value;
 
-use super::with_document;
+use super::lock_out::{check_own_address, ends_tls, hba_refusal};
+use super::{parameters, with_document};
 use crate::pgbouncer::pools::CONSOLE_USER;
-use crate::settings::{Settings, hba_refusal, login_sources};
+use crate::settings::Settings;
 
-const OF_ALTER_SYSTEM: &str = "SELECT lower(name), setting FROM pg_catalog.pg_file_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'";
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns what works on this member with the settings of the view, and not with `after`. What cannot be asked now,
 /// such as a stopped server, is not found.
 pub async fn findings(own: &Settings, view: &ClusterView, after: &Value) -> MemberFindings {
     let ignored = change::ignored_by(&own.node, own.version / 10_000, settings_of(view), after);
-    let mut found = MemberFindings { ignored, ..MemberFindings::default() };
     let [old, new] = [settings_of(view), after].map(|document| with_document(own, document));
+    let both = (old.clone(), new.clone());
+    let on_host = run_blocking(move || Ok(check_host(&both.0, &both.1)));
+    // The repository may be on a share that hangs.
+    let mut found =
+        tokio::time::timeout(HOST_TIMEOUT, on_host).await.ok().and_then(Result::ok).unwrap_or_default();
+    found.ignored.extend(ignored);
     let same = |one: &Conf, other: &Conf| {
         (&one.parameters, &one.hba, &one.ident) == (&other.parameters, &other.hba, &other.ident)
     };
@@ -44,11 +51,12 @@ pub async fn findings(own: &Settings, view: &ClusterView, after: &Value) -> Memb
     for confs in changed {
         let lock_out = |settings, conf| hba_refusal(settings, conf, view.members.len() < 2);
         found.refusal = lock_out(&new, &confs[1]).filter(|_| lock_out(&old, &confs[0]).is_none());
+        found.refusal = found.refusal.or_else(|| ends_tls([&old, &new], &confs));
         if found.refusal.is_none() {
-            check_own_address(own, view, &confs, &mut found);
+            check_own_address(([&old, &new], session.as_ref()), view, &confs, &mut found).await;
         }
         if found.refusal.is_none() {
-            found.refusal = try_start(own, session.as_ref(), confs, &mut found.ignored).await;
+            found.refusal = parameters::refusal(own, session.as_ref(), confs, &mut found.ignored).await;
         }
         if found.refusal.is_some() {
             return found;
@@ -57,6 +65,12 @@ pub async fn findings(own: &Settings, view: &ClusterView, after: &Value) -> Memb
     let (old, new) = (&old.postgres.declared, &new.postgres.declared);
     for (name, role) in new.roles.iter().filter(|(name, role)| old.roles.get(*name) != Some(role)) {
         found.ignored.extend(refuse_own_role(own, name).err().map(|why| why.to_string()));
+        if is_own_member(new, name) {
+            found.ignored.push(format!("role {name}: member_of makes it a member of itself"));
+        }
+        if role.member_of.iter().any(|group| group == "pg_database_owner") {
+            found.ignored.push(format!("role {name}: pg_database_owner cannot have members"));
+        }
         let Some(file) = role.password_file.clone() else { continue };
         match run_blocking(move || Ok((file.exists(), read_password(&file)))).await {
             Ok((true, Err(why))) => found.ignored.push(format!("role {name}: {why}")),
@@ -70,74 +84,40 @@ pub async fn findings(own: &Settings, view: &ClusterView, after: &Value) -> Memb
     found
 }
 
-/// Finds rules that keep this member out of the others.
-fn check_own_address(own: &Settings, view: &ClusterView, [old, new]: &[Conf; 2], found: &mut MemberFindings) {
-    let others = view.members.iter().filter(|(name, _)| **name != own.node.name);
-    // A name would need DNS, which may hang.
-    let servers = others
-        .filter_map(|(_, it)| it.postgres_address())
-        .filter(|it| it.0.parse::<std::net::IpAddr>().is_ok());
-    let postgresql = &own.node.postgresql;
-    for address in servers.flat_map(|(host, port)| login_sources(&host, port)) {
-        let is_locked_out = |database: Option<&str>, role: &str| {
-            let login = RequiredLogin { address: Some(address), database, role };
-            !new.hba.is_empty()
-                && rejects(&new.hba, &login)
-                && (old.hba.is_empty() || !rejects(&old.hba, &login))
-        };
-        let sentence = |database: &str, role: &str| {
-            let bits = if address.is_ipv4() { 32 } else { 128 };
-            format!(
-                "postgresql.pg_hba keeps this member out of the others: add a line such as \"host {database} {role} \
-                 {address}/{bits} scram-sha-256\""
-            )
-        };
-        let (replication, rewind) =
-            (&postgresql.roles.replication.username, &postgresql.rewind_login().username);
-        if is_locked_out(None, replication) {
-            found.refusal = Some(sentence("replication", replication));
-        } else if own.postgres.repair.use_pg_rewind && is_locked_out(Some(&postgresql.database), rewind) {
-            found.ignored.push(sentence("all", rewind));
+/// Finds a new port of the pool that is taken, and a new repository that cannot be written.
+fn check_host(old: &Settings, new: &Settings) -> MemberFindings {
+    let mut found = MemberFindings::default();
+    let port = |settings: &Settings| settings.postgres.pool.as_ref().map(|pool| pool.port);
+    if let Some(port) = port(new).filter(|wanted| port(old) != Some(*wanted)) {
+        let hosts =
+            new.node.postgresql.listen.addresses.iter().map(|it| if it == "*" { "0.0.0.0" } else { it });
+        let mut addresses = hosts.filter_map(|host| host.parse::<IpAddr>().ok());
+        if addresses
+            .any(|ip| TcpListener::bind((ip, port)).is_err_and(|it| it.kind() == ErrorKind::AddrInUse))
+        {
+            found.ignored.push(format!("pgbouncer.port is {port}, which is in use: choose another one"));
         }
     }
+    let repository = |settings: &Settings| settings.postgres.backup.as_ref().map(|it| it.repository.clone());
+    if let Some(Repository::Directory(directory)) =
+        repository(new).filter(|_| repository(old) != repository(new))
+        && let Some(error) = start_check::why_unwritable(&directory)
+    {
+        found.missing.push(format!("backup.repository {} cannot be written: {error}", directory.display()));
+    }
+    found
 }
 
-/// Returns why the server would not start with the new files. Adds the parameters that it would not use to `ignored`.
-async fn try_start(
-    own: &Settings,
-    session: Option<&PostgresSession>,
-    [mut old, mut new]: [Conf; 2],
-    ignored: &mut Vec<String>,
-) -> Option<String> {
-    let catalog = ParameterCatalog::read(&own.paths).await.ok()?;
-    let corrections = match catalog.make_valid(&own.paths, &mut new.parameters).await {
-        Ok(corrections) => corrections,
-        Err(error) => return Some(format!("the parameters cannot be checked: {error}")),
-    };
-    let known = catalog.make_valid(&own.paths, &mut old.parameters).await.ok()?;
-    ignored.extend(corrections.into_iter().filter(|it| !known.contains(it)).map(|it| it.cause));
-    let mut why = None;
-    if let Some(session) = session {
-        for row in session.simple(OF_ALTER_SYSTEM).await.unwrap_or_default() {
-            if let [Some(name), Some(value)] = row.as_slice()
-                && new
-                    .parameters
-                    .get(name)
-                    .is_some_and(|it| it != value && Some(it) != old.parameters.get(name))
-            {
-                ignored.push(format!(
-                    "{name} has no effect, because ALTER SYSTEM overrides it: run ALTER SYSTEM RESET {name}"
-                ));
-            }
-        }
-        if start_check::too_low_for_the_data(session, &old.parameters).await.is_none() {
-            why = start_check::too_low_for_the_data(session, &new.parameters).await;
+/// Returns true if the declarations make the role a member of itself.
+fn is_own_member(declared: &Declarations, role: &String) -> bool {
+    let groups = |name: &String| declared.roles.get(name).into_iter().flat_map(|it| &it.member_of);
+    let (mut seen, mut open) = (BTreeSet::new(), Vec::from_iter(groups(role)));
+    while let Some(group) = open.pop() {
+        if seen.insert(group) {
+            open.extend(groups(group));
         }
     }
-    if why.is_none() {
-        why = start_check::refusal(&own.paths, &old, &new).await;
-    }
-    Some(format!("Postgres would not start with these settings: {}", why?))
+    seen.contains(role)
 }
 
 /// Adds the new declarations that Postgres would refuse. Only a primary knows all roles.

@@ -9,15 +9,14 @@ pub mod source;
 use matriarch_config::SwitchoverOffer;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::{IpAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use matriarch_config::hba::{RequiredLogin, rejects};
 use matriarch_config::{
     Address, BootstrapMethod, ClusterConfig, Credentials, Listen, MemberMemory, MergedSettings, NodeConfig,
-    NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode, quantity,
+    NodeName, RestApiConfig, SettingsRole, StandbyCluster, TlsMode,
 };
 use matriarch_core::slots::STANDBY_SLOTS;
 use matriarch_core::{AllowedRepairs, BootstrapPermission, ThisNode, Upstream};
@@ -508,64 +507,6 @@ pub fn why_without_login(rest: &RestApiConfig, view: Option<&ClusterView>) -> Op
     }
     let others: Vec<&str> = view?.patroni_members().map(NodeName::as_str).collect();
     (!others.is_empty()).then(|| format!("no login is configured, and Patroni runs on {}", others.join(", ")))
-}
-
-/// Returns why `pg_hba` would refuse the daemon's own roles. With `alone`, no standby must get in.
-pub fn hba_refusal(settings: &Settings, conf: &Conf, alone: bool) -> Option<String> {
-    if conf.hba.is_empty() {
-        return None;
-    }
-    let (target, replication) = (settings.local(), &settings.node.postgresql.roles.replication.username);
-    let role = match target.login().user.as_str() {
-        "" => return None,
-        role => role,
-    };
-    let addresses = match target.host().starts_with('/') {
-        true => vec![None],
-        false => login_sources(target.host(), target.port()).into_iter().map(Some).collect(),
-    };
-    let is_rejected = |address: Option<IpAddr>| {
-        rejects(&conf.hba, &RequiredLogin { address, database: Some(&target.database), role })
-    };
-    if !addresses.is_empty() && addresses.iter().all(|address| is_rejected(*address)) {
-        let line = match addresses.first().copied().flatten() {
-            Some(address) => format!(
-                "host all {role} {address}/{} scram-sha-256",
-                if address.is_ipv4() { 32 } else { 128 }
-            ),
-            None => format!("local all {role} peer"),
-        };
-        return Some(format!(
-            "postgresql.pg_hba does not allow connections by {role}, matriarch's own role: add a line such as \"{line}\""
-        ));
-    }
-    let is_for_tls = |line: &String| line.trim_start().starts_with("hostssl");
-    let mut replication_rules = conf.hba.iter().filter(|line| line.contains("replication")).peekable();
-    let is_ssl_off = conf.parameters.get("ssl").and_then(|value| quantity::boolean(value)) == Some(false);
-    if is_ssl_off && replication_rules.peek().is_some() && replication_rules.all(is_for_tls) {
-        return Some(
-            "ssl is off, but postgresql.pg_hba allows replication only with TLS: leave it on".to_owned(),
-        );
-    }
-    let allows_standbys =
-        alone || conf.hba.iter().any(|lines| lines.contains("replication") || lines.contains("include"));
-    (!allows_standbys).then(|| {
-        format!(
-            "postgresql.pg_hba allows no replication connections: add a line such as \"host replication \
-             {replication} 10.0.0.0/8 scram-sha-256\""
-        )
-    })
-}
-
-/// The source addresses of connections from this host to its own server.
-pub(crate) fn login_sources(host: &str, port: u16) -> Vec<IpAddr> {
-    let from = |to: std::net::SocketAddr| {
-        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-        // This does not send anything.
-        socket.connect(to).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    };
-    (host, port).to_socket_addrs().map(|addresses| addresses.filter_map(from).collect()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -511,7 +511,14 @@ pub async fn obstacle_to_restart(
     };
     conf::write_async(&settings.paths, &conf).await?;
     let (line, session) = (conf::command_line(&conf.parameters), context.session.as_deref());
-    Ok(start_check::obstacle(&settings.paths, &line, session, &settings.local()).await)
+    if let Some(why) = start_check::obstacle(&settings.paths, &line, session, &settings.local()).await {
+        return Ok(Some(why));
+    }
+    let (paths, wanted) = (settings.paths.clone(), conf.clone());
+    let Some(former) = run_blocking(move || Ok(conf::last_working(&paths, &wanted))).await? else {
+        return Ok(None);
+    };
+    Ok(start_check::trial(&settings.paths, &former, &conf).await.refusal)
 }
 
 /// Restarts the server in the same role. A leader keeps its lease. `timeout` limits only the start,

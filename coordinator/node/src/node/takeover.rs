@@ -10,7 +10,8 @@ use anyhow::Context as _;
 use matriarch_config::Credentials;
 use matriarch_config::quoting::{identifier, literal};
 use matriarch_dcs::Moment;
-use matriarch_member::settings::{Settings, hba_refusal, source};
+use matriarch_member::change::lock_out::hba_refusal;
+use matriarch_member::settings::{Settings, source};
 use matriarch_os::program::Program;
 use matriarch_postgres::query::{PostgresSession, QueryError, SessionTimeouts};
 use matriarch_postgres::{

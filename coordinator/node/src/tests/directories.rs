@@ -192,19 +192,20 @@ fn settings_with_which_no_server_starts_are_found() {
             ("ssl", "on", "server.crt"),
             ("shared_buffers", "900GB", "memory"),
             ("wal_level", "minimal", "wal_level"),
+            ("superuser_reserved_connections", "200", "must be less than"),
         ] {
-            let why = start_check::refusal(&node.paths, &old, &with(name, value)).await;
+            let why = start_check::trial(&node.paths, &old, &with(name, value)).await.refusal;
             assert!(why.as_ref().is_some_and(|why| why.contains(told)), "{name}: {why:?}");
         }
         let mut collector = with("logging_collector", "on");
         collector.parameters.insert("log_filename".into(), "postgres/%d.log".into());
-        assert!(start_check::refusal(&node.paths, &old, &collector).await.is_some());
+        assert!(start_check::trial(&node.paths, &old, &collector).await.refusal.is_some());
         collector.parameters.remove("log_filename");
         collector.parameters.insert("log_directory".into(), "/proc/none".into());
-        assert!(start_check::refusal(&node.paths, &old, &collector).await.is_some());
+        assert!(start_check::trial(&node.paths, &old, &collector).await.refusal.is_some());
         let ldap = "host all all 10.0.0.0/8 ldap".to_owned();
         let rules = conf::Conf { hba: vec!["local all all trust".into(), ldap], ..old.clone() };
-        let why = start_check::refusal(&node.paths, &old, &rules).await;
+        let why = start_check::trial(&node.paths, &old, &rules).await.refusal;
         assert!(why.as_ref().is_some_and(|why| why.contains("ldap")), "{why:?}");
         for (name, value) in [
             ("work_mem", "8MB"),
@@ -212,10 +213,17 @@ fn settings_with_which_no_server_starts_are_found() {
             ("logging_collector", "on"),
             ("max_connections", "50"),
         ] {
-            assert_eq!(start_check::refusal(&node.paths, &old, &with(name, value)).await, None, "{name}");
+            assert_eq!(
+                start_check::trial(&node.paths, &old, &with(name, value)).await.refusal,
+                None,
+                "{name}"
+            );
         }
         // An error that already existed does not prevent another change.
-        assert_eq!(start_check::refusal(&node.paths, &with("ssl", "on"), &with("ssl", "on")).await, None);
+        assert_eq!(
+            start_check::trial(&node.paths, &with("ssl", "on"), &with("ssl", "on")).await.refusal,
+            None
+        );
         session.simple("SELECT 1").await.unwrap();
     });
 }

@@ -66,6 +66,10 @@ pub async fn edit(access: &ClusterAccess, args: &EditConfigArgs) -> anyhow::Resu
         return if args.quiet { Ok(()) } else { say("Not changed") };
     }
     check::check(&view, &after, IfIgnored::Refuse)?;
+    let is_paused = |settings: &Value| settings.get("pause").is_some_and(matriarch_config::quantity::is_on);
+    if args.replace.is_some() && is_paused(&before) && !is_paused(&after) {
+        say("This ends the pause, because the new settings do not have it.")?;
+    }
     if !args.quiet {
         show_difference(&yaml(&before), &yaml(&after))?;
     }
@@ -105,8 +109,11 @@ fn changed(before: &Value, args: &EditConfigArgs) -> anyhow::Result<Option<Value
             bail!("Invalid parameter setting {pair}: write it as key=value");
         };
         let (path, document) = (path.trim(), after.get_or_insert_with(|| before.clone()));
-        edit::set(document, path, text).with_context(|| {
-            format!("the value of {path} is not YAML; put strings in quotes, as in -s '{path}=\"TEXT\"'")
+        edit::set(document, path, text).with_context(|| match text.trim() {
+            "" => "nothing was changed".to_owned(),
+            _ => {
+                format!("the value of {path} is not YAML; put strings in quotes, as in -s '{path}=\"TEXT\"'")
+            }
         })?;
     }
     Ok(after)
