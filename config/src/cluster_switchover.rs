@@ -21,6 +21,9 @@ pub struct ClusterSwitchover {
     /// may promote itself, so this cluster must not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_end: Option<u64>,
+    /// The timeline of that LSN. WAL that has diverged earlier can reach the same position.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<u32>,
 }
 
 impl ClusterSwitchover {
@@ -47,6 +50,8 @@ pub struct SwitchoverOffer {
     pub generations: Generations,
     /// The partner may promote itself with the WAL up to here. `None`: not yet.
     pub wal_end: Option<u64>,
+    /// The timeline of that LSN.
+    pub timeline: Option<u32>,
 }
 
 impl SwitchoverOffer {

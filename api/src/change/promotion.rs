@@ -28,7 +28,11 @@ pub fn record_promotion(view: &ClusterView, document: &mut Value) {
         let mut standbys: BTreeSet<String> =
             view.members.keys().map(ToString::to_string).chain(confirming).collect();
         standbys.remove(&primary);
-        ClusterSwitchover { primary, standbys: standbys.into_iter().collect(), wal_end: None }
+        ClusterSwitchover {
+            primary,
+            standbys: standbys.into_iter().collect(),
+            ..ClusterSwitchover::default()
+        }
     });
     let is_demoted = after.standby_cluster.is_some() && after.partner_cluster.is_some();
     ClusterSwitchover::write(before.switchover().or(begun).as_ref().filter(|_| is_demoted), document);

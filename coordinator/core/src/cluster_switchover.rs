@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations, NodeName, SwitchoverOffer};
-use matriarch_dcs::{ClusterView, Lsn, Moment, PeerAnswer};
+use matriarch_dcs::{ClusterView, Lsn, Moment, PeerAnswer, Timeline};
 
 /// How long the partner may take to receive the last WAL.
 const WAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -47,7 +47,7 @@ pub struct Answers {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwitchoverStep {
     /// Lets the partner promote itself with the WAL up to here. From then on this cluster must not.
-    Offer(Lsn),
+    Offer(Lsn, ClusterSwitchover),
     /// Promotes this cluster again, because the partner did not get the WAL up to here.
     Withdraw(Lsn),
     /// Promotes this cluster, which has the WAL up to here. Its generation must follow all these of the partner.
@@ -95,16 +95,22 @@ impl Duty {
             return Err("this cluster is paused".into());
         }
         let (asked, since) = (self.members_to_ask(me, view), lacks_since.take());
-        if *self == Self::TakeOver {
-            return take_over(&asked, answers);
-        }
+        let Self::HandOver(switchover) = self else { return take_over(&asked, answers) };
         let own = standby_wal_end(answers, me.as_str())?;
         let end =
             asked.iter().try_fold(own, |end, name| standby_wal_end(answers, name).map(|it| it.max(end)))?;
         if answers.has_partner_primary {
             Err("the partner cluster was promoted by hand".into())
         } else if answers.partner_wal_end >= end {
-            Ok(SwitchoverStep::Offer(end))
+            let with_end = asked
+                .iter()
+                .filter_map(|name| answers.members.get(name))
+                .filter(|it| it.wal_at_least() == end);
+            let timeline = with_end.filter_map(|it| Some(it.timeline?.0)).max();
+            Ok(SwitchoverStep::Offer(
+                end,
+                ClusterSwitchover { wal_end: Some(end.0), timeline, ..switchover.clone() },
+            ))
         } else if answers.now.since(*lacks_since.insert(since.unwrap_or(answers.now))) < WAL_TIMEOUT {
             Err(format!("the partner cluster lacks the WAL up to {end}"))
         } else if own >= end {
@@ -118,7 +124,10 @@ impl Duty {
 fn take_over(asked: &[String], answers: &Answers) -> Result<SwitchoverStep, String> {
     let offer = answers.offer.as_ref().ok_or("the partner cluster has withdrawn")?;
     let end = Lsn(offer.wal_end.ok_or("the partner cluster is still looking for the end of its WAL")?);
-    match asked.iter().find(|name| answers.members.get(*name).is_none_or(|it| it.wal_at_least() < end)) {
+    let has_it = |answer: &PeerAnswer| {
+        answer.wal_at_least() >= end && offer.timeline.is_none_or(|it| answer.timeline == Some(Timeline(it)))
+    };
+    match asked.iter().find(|name| !answers.members.get(*name).is_some_and(has_it)) {
         Some(name) => Err(format!("{name} lacks the WAL up to {end}")),
         None => Ok(SwitchoverStep::TakeOver(end, offer.generations.clone())),
     }

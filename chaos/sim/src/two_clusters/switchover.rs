@@ -66,7 +66,7 @@ impl TwoClusters {
         let own = ClusterSwitchover {
             primary: leader.to_string(),
             standbys: Vec::from_iter(standbys),
-            wal_end: None,
+            ..ClusterSwitchover::default()
         };
         world.say(">", "switchover --to-cluster");
         let settings = Arc::make_mut(&mut world.store.settings);
@@ -101,10 +101,8 @@ impl TwoClusters {
         self.sides[side].say(">", &format!("the leader decides: {step:?}"));
         let settings = Arc::make_mut(&mut self.sides[side].store.settings);
         match step {
-            SwitchoverStep::Offer(end) => {
-                let offered =
-                    settings.switchover().map(|own| ClusterSwitchover { wal_end: Some(end.0), ..own });
-                ClusterSwitchover::write(offered.as_ref(), &mut settings.document);
+            SwitchoverStep::Offer(_, offered) => {
+                ClusterSwitchover::write(Some(&offered), &mut settings.document);
                 self.command(side, &["set", "standby=far"]);
             }
             SwitchoverStep::Withdraw(_) => {
@@ -163,6 +161,7 @@ impl TwoClusters {
             Some(SwitchoverOffer {
                 generations: theirs.generations.clone(),
                 wal_end: theirs.switchover()?.wal_end,
+                timeline: theirs.switchover()?.timeline,
             })
         });
         let offers = offers.filter(|offer| offer.is_current(&settings.generations) && !has_partner_primary);

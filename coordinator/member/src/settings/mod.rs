@@ -326,6 +326,7 @@ impl Settings {
             let offer = SwitchoverOffer {
                 generations: self.cluster.generations.clone(),
                 wal_end: switchover.wal_end,
+                timeline: switchover.timeline,
             };
             parameters.insert(SWITCHOVER.to_owned(), serde_json::json!(offer).to_string());
         }

@@ -100,9 +100,8 @@ async fn try_step(context: &JobContext, duty: &Duty, lacks_since: &mut Option<Mo
         offer: reply.offer,
     };
     match duty.next_step((me, &view, cluster), &answers, lacks_since).map_err(anyhow::Error::msg)? {
-        SwitchoverStep::Offer(end) => {
-            let offered = cluster.switchover().map(|own| ClusterSwitchover { wal_end: Some(end.0), ..own });
-            ClusterSwitchover::write(offered.as_ref(), &mut document);
+        SwitchoverStep::Offer(end, offered) => {
+            ClusterSwitchover::write(Some(&offered), &mut document);
             write(context, &document).await?;
             tracing::info!("the partner cluster has all WAL, up to {end}, and may take over");
         }
