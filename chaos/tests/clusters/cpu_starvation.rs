@@ -91,7 +91,8 @@ async fn a_lease_thread_that_starves() {
 }
 
 /// Thousands of clients that connect at once fill the queue of the port, and the kernel drops new connections.
-/// A filter does the same here, for the daemon's own connections. The leader stays, also without its session.
+/// A filter does the same here, for the daemon's own connections. The leader stays, also without its session, and
+/// while each login takes a second.
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_full_queue_of_connections_is_no_failure() {
@@ -105,11 +106,15 @@ async fn a_full_queue_of_connections_is_no_failure() {
     filter.arg(
         "table inet full { chain input { type filter hook input priority 0; iif lo tcp dport 5432 tcp flags syn drop; }; }",
     );
-    assert!(netns::spawn_on(&leader.dir, &mut filter).unwrap().wait().unwrap().success());
     let end_session =
         "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'matriarch'";
-    for sql in ["select 1", end_session] {
+    leader.sql("alter system set pre_auth_delay = 1").await.unwrap();
+    for sql in ["select pg_reload_conf()", "alter system reset pre_auth_delay", end_session] {
         leader.sql(sql).await.unwrap();
+        if sql.contains("reset") {
+            leader.sql("select pg_reload_conf()").await.unwrap();
+            assert!(netns::spawn_on(&leader.dir, &mut filter).unwrap().wait().unwrap().success());
+        }
         let began = Moment::now();
         let stays = until(LONG, "the leader to stay for longer than its lease", async || {
             let is_over = Moment::now().since(began) > cluster.ttl() + Duration::from_secs(3);

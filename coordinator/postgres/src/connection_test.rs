@@ -19,7 +19,7 @@ use crate::process::PidFile;
 pub enum ConnectionTest {
     /// The usual socket answered.
     Accepted,
-    /// Only the other socket answered: too many clients wait at the usual one.
+    /// The usual socket is slow to answer, but the postmaster works.
     Busy,
     /// The server refused the connection, or did not answer.
     Failed,

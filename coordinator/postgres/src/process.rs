@@ -174,6 +174,11 @@ impl Postmaster {
         self.pidfd.signal(signal)
     }
 
+    /// Returns its children. Empty if it has ended.
+    pub fn children(&self) -> Vec<u32> {
+        children_of(self.pid).unwrap_or_default()
+    }
+
     /// Sends a signal to one of its children. Returns false if the process is gone, or has another parent.
     pub fn signal_child(&self, pid: u32, signal: Signal) -> bool {
         // Read the parent after the pidfd was opened, so that both refer to the same process.
@@ -448,4 +453,10 @@ impl PidFile {
             status: line(7).unwrap_or_default().to_owned(),
         })
     }
+}
+
+/// Returns the children of a process that has one thread.
+pub(crate) fn children_of(pid: u32) -> io::Result<Vec<u32>> {
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    Ok(children.split_ascii_whitespace().filter_map(|child| child.parse().ok()).collect())
 }

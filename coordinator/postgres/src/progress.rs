@@ -318,9 +318,7 @@ fn cpu_ticks(pid: u32) -> u64 {
 
 /// Returns the child processes of the postmaster in the PID file.
 fn children(paths: &Paths) -> io::Result<Vec<u32>> {
-    let pid = PidFile::read(&paths.pid_file()).ok_or(io::ErrorKind::NotFound)?.pid;
-    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
-    Ok(children.split_ascii_whitespace().filter_map(|child| child.parse().ok()).collect())
+    crate::process::children_of(PidFile::read(&paths.pid_file()).ok_or(io::ErrorKind::NotFound)?.pid)
 }
 
 /// Returns the children of the postmaster that may serve a client, or are about to. One that is logging in is not in

@@ -1,5 +1,6 @@
 //! Opens the monitoring session, and asks the local server for its status.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,6 +88,7 @@ impl Instance {
                 None if error.code().is_none()
                     && self.try_sockets(settings).await == ConnectionTest::Busy =>
                 {
+                    self.health.misses = self.health.misses.saturating_add(1);
                     self.note_refused_login(TOO_MANY_LOGINS.to_owned(), Moment::now());
                 }
                 None => {
@@ -147,7 +149,12 @@ impl Instance {
 
     async fn try_sockets(&self, settings: &Settings) -> ConnectionTest {
         let (server, other_host) = (&settings.server, self.health.other_host.as_deref());
-        connection_test::test(&server.host, server.port, other_host, QUERY_TIMEOUT).await
+        let children = || BTreeSet::from_iter(self.postmaster.iter().flat_map(|it| it.children()));
+        let (before, began) = (children(), Moment::now());
+        let result = connection_test::test(&server.host, server.port, other_host, QUERY_TIMEOUT).await;
+        // A postmaster that starts processes is alive, even if they are slow to answer.
+        let is_late = result == ConnectionTest::Failed && Moment::now().since(began) >= QUERY_TIMEOUT;
+        if is_late && !children().is_subset(&before) { ConnectionTest::Busy } else { result }
     }
 
     /// The server refuses our login but serves clients. A primary stays a primary while its
