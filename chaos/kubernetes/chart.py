@@ -146,7 +146,7 @@ def bad_values(cluster):
         assert words in cluster.run(f"! helm upgrade db packaging/helm -f values.yaml --set {option} 2>&1")
     cluster.upgrade({"parameters": {"shared_buffers": "600MB"}}, wait=True)
     started, running = everywhere(cluster, "select pg_postmaster_start_time()"), containers(cluster)
-    smaller = "resources.limits.memory=384Mi,parameters.shared_buffers=null"
+    smaller = "resources.limits.memory=384Mi,parameters.shared_buffers=null,parameters.work_mem=null"
     for option, words in [("resources.limits.memory=64Mi", "at least 256Mi"), (f"{smaller},parameters.wrk_mem=1MB", "wrk_mem"),
                           ("databases.blog.extensions={postgis}", "postgis is not installed"),
                           ("parameters.shared_buffers=400MB,parameters.wrk_mem=1MB", "wrk_mem")]:

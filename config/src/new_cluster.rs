@@ -270,6 +270,13 @@ impl NewNode {
         if self.database_members < STRICT_MEMBERS {
             tree.take_at(STRICT);
         }
+        // Each copy that is made at the first start takes two senders, and a slot besides that of its member.
+        if let count @ 11.. = 2 * self.database_members + 2 {
+            for name in ["max_wal_senders", "max_replication_slots"] {
+                let path = format!("bootstrap.dcs.postgresql.parameters.{name}");
+                tree.put(&path, YamlNode::from_json(&count.into(), &ValueOrigin::Document));
+            }
+        }
         if let Some(site) = &self.site {
             put(&mut tree, "site", site);
             put(&mut tree, "bootstrap.dcs.synchronous_cross_site", "prefer_remote");
@@ -443,6 +450,12 @@ mod tests {
         let node = NewNode { passwords: Some(dir.path().to_owned()), ..node };
         std::fs::write(&file, node.write(std::iter::empty()).unwrap()).unwrap();
         crate::load(Some(&file), std::iter::empty()).unwrap()
+    }
+
+    #[test]
+    fn all_members_can_be_copied_at_once() {
+        let of = |database_members| NewNode { database_members, ..node() }.write(std::iter::empty()).unwrap();
+        assert!(of(9).contains("max_wal_senders: 20") && !of(4).contains("max_wal_senders"));
     }
 
     #[test]

@@ -122,7 +122,7 @@ async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
         serde_json::from_str(done(&cluster, &["backup", "run", "-f", "json"]).await.lines().next().unwrap())
             .unwrap();
     let label = made["result"]["label"].as_str().unwrap();
-    std::fs::remove_file(repository.join("backup/demo").join(label).join("pg_data/base/1/1259.lz4")).unwrap();
+    std::fs::remove_file(repository.join("backup/demo").join(label).join("bundle/1")).unwrap();
     refused(&cluster, VERIFY, "repair or expire each backup that is named").await;
     done(&cluster, &["backup", "check"]).await;
     assert!(doctor(&cluster, leader).contains("the repository is damaged"));
@@ -223,16 +223,16 @@ async fn damaged_backups_are_found_and_named() {
     has_backup(&other, &other.nodes[0]).await;
     let backup = repository.join("backup/demo").join(&label);
 
-    shell(&backup, "cp -p pg_data/base/1/1259.lz4 ../../../saved");
-    let file = backup.join("pg_data/base/1/1259.lz4");
+    shell(&backup, "cp -p bundle/1 ../../../saved");
+    let file = backup.join("bundle/1");
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[700] ^= 1;
     std::fs::write(&file, bytes).unwrap();
-    assert!(refused(&cluster, VERIFY, "base/1/1259").await.contains(&label));
+    assert!(refused(&cluster, VERIFY, "bundle/1").await.contains(&label));
     refused(&cluster, DRILL, &format!("the backup {label} cannot be restored")).await;
     std::fs::remove_file(&file).unwrap();
-    assert!(refused(&cluster, VERIFY, "base/1/1259").await.contains("missing"));
-    shell(&backup, "cp -p ../../../saved pg_data/base/1/1259.lz4");
+    assert!(refused(&cluster, VERIFY, "bundle/1").await.contains("missing"));
+    shell(&backup, "cp -p ../../../saved bundle/1");
 
     let switch = "select pg_walfile_name(pg_create_restore_point('x')), pg_switch_wal()";
     let kept = leader.cell(switch).await.unwrap();

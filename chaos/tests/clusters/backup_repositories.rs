@@ -95,7 +95,7 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
     leader.sql("create table orders as select generate_series(1, 42)").await.unwrap();
     done(&cluster, &["backup", "drill"]).await;
     assert_eq!(has_backup(&cluster, leader).await["second"]["drill"]["problems"], json!([]));
-    let file = shell(&second, "ls backup/demo/*F/pg_data/base/1/1259.lz4");
+    let file = shell(&second, "ls backup/demo/*F/bundle/1");
     shell(&second, &format!("mv {file} ../saved"));
     refused(&cluster, &["backup", "verify"], "in the second repository: the repository is damaged").await;
     shell(&second, &format!("mv ../saved {file}"));
@@ -315,4 +315,10 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     assert_eq!(shell(cluster.dir(), "ls gone; find . -path '*.backup/*' -name PG_VERSION"), "");
     refused(&cluster, &["restore", "--to", "latest", "--table", "part"], "there was no table part").await;
     refused(&cluster, &["restore", "--to", "latest", "--table", "cache"], "public.cache is unlogged").await;
+
+    // The other database is left out.
+    leader.sql("create database other").await.unwrap();
+    done(&cluster, &["backup", "run"]).await;
+    in_latin("insert into größe values ('x')");
+    done(&cluster, &["restore", "--to", "latest", "--table", "größe", "--database", "latin"]).await;
 }

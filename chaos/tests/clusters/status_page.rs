@@ -91,8 +91,7 @@ async fn obey(
         "resume its replay" => drop(here.sql("select pg_wal_replay_resume()").await.unwrap()),
         "damage the backup" => {
             let label = has_backup(cluster, first).await["backups"][0]["label"].as_str().unwrap().to_owned();
-            std::fs::remove_file(repository.join("backup/demo").join(label).join("pg_data/base/1/1259.lz4"))
-                .unwrap();
+            std::fs::remove_file(repository.join("backup/demo").join(label).join("bundle/1")).unwrap();
             backups::refused(cluster, &["backup", "verify"], "repair or expire").await;
         }
         "make the repository unreadable" => {

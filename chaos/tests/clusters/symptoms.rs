@@ -350,7 +350,7 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     let repository = cluster.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();
     RunAs::choose().unwrap().own(&repository).unwrap();
-    let backup = json!({"repository": repository, "nice": 0, "options": {"compress-type": "lz4"}});
+    let backup = json!({"repository": repository, "nice": 0});
     for node in &cluster.nodes {
         node.edit(&json!({"bootstrap": {"dcs": {"backup": backup}}})).unwrap();
         node.start().unwrap();

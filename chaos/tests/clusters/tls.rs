@@ -349,8 +349,7 @@ async fn a_foreign_certificate_and_a_wrong_clock_do_not_stop_the_primary() {
 async fn a_change_spares_a_backup_a_delayed_replica_and_hostssl() {
     packages::get("pgbackrest", RequiredProgram::Pgbackrest).unwrap();
     let cluster = generated().await;
-    let backup =
-        json!({"repository": directory(&cluster, "backups"), "nice": 0, "options": {"compress-type": "lz4"}});
+    let backup = json!({"repository": directory(&cluster, "backups"), "nice": 0});
     cluster
         .nodes
         .iter()

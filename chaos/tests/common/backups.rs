@@ -69,7 +69,7 @@ pub async fn start_with(cluster: &Cluster, settings: &Value) {
 
 /// The section `backup` for a repository in this directory.
 pub fn in_directory(repository: &Path) -> Value {
-    json!({"repository": repository, "options": {"compress-type": "lz4"}})
+    json!({"repository": repository})
 }
 
 /// A cluster of two nodes that archives into a directory from its first start.

@@ -404,16 +404,17 @@ impl PgBackRest {
     }
 
     /// Restores a backup into a directory, and its tablespaces into another. Keeps the files of an
-    /// earlier copy that are right.
+    /// earlier copy that are right. The databases with the OIDs in `left_out` get only empty files.
     pub(super) async fn restore(
         &self,
-        label: &str,
+        (label, left_out): (&str, &[u32]),
         to: &ScratchServer,
         progress: impl FnMut(f64) + Send,
     ) -> anyhow::Result<()> {
         let program = self
             .in_repository("restore", to.priority)
             .args([format!("--set={label}"), format!("--pg1-path={}", to.paths.data_dir.display())])
+            .args(left_out.iter().map(|oid| format!("--db-exclude={oid}")))
             // The caller writes the settings of the recovery.
             .args(["--delta", "--target-timeline=current"])
             // With these options of the operator, files would go to their places in the running server.

@@ -43,6 +43,7 @@ pub(super) fn global_section(
         // One process is limited by its CPU. The other cores stay free for the clients.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         lines.push(format!("[global:restore]\nprocess-max={}\n", (cores / 2).clamp(2, 8)));
+        lines.push(format!("[global:backup]\nprocess-max={}\n", (cores / 4).clamp(1, 8)));
     }
     Ok(lines.concat())
 }
@@ -56,6 +57,10 @@ fn repository(
     retention: Duration,
 ) -> Vec<(String, String)> {
     let (mut options, full) = (location(number, place), format!("repo{number}-retention-full"));
+    // Most files of a database are small, and each one costs a sync or a request. Bundles exclude hard links.
+    if !backup.options.contains_key(&format!("repo{number}-hardlink")) {
+        options.push((format!("repo{number}-bundle"), "y".to_owned()));
+    }
     if !backup.options.contains_key(&full) {
         options.push((format!("{full}-type"), "time".to_owned()));
         options.push((full, (retention.as_secs() / 86_400).to_string()));
@@ -84,6 +89,10 @@ pub(super) fn text(
         ("spool-path", format!("{}/spool", folder.display())),
     ];
     options.extend(defaults.map(|(name, value)| (name.to_owned(), value)));
+    // A level or a switch of the operator is meant for gzip, the default of pgBackRest.
+    if !options.iter().any(|(name, _)| ["compress", "compress-level"].contains(&name.as_str())) {
+        options.push(("compress-type".to_owned(), "zst".to_owned()));
+    }
     // Only then does one repository get further WAL while the other fails.
     options.extend((numbers.len() > 1).then(|| ("archive-async".to_owned(), "y".to_owned())));
     let postgresql = &settings.node.postgresql;

@@ -93,11 +93,20 @@ pub(super) struct StanzaBackup {
 pub(super) struct BackupDetails {
     #[serde(default)]
     pub tablespace: Option<Vec<BackupTablespace>>,
+    #[serde(default, rename = "database-ref")]
+    pub databases: Vec<BackupDatabase>,
     /// The files with a wrong page checksum, relative to the data directory.
     #[serde(default, rename = "error-list")]
     pub damaged_files: Vec<String>,
     #[serde(default)]
     annotation: BTreeMap<String, String>,
+}
+
+/// A database in a backup.
+#[derive(Debug, Deserialize)]
+pub(super) struct BackupDatabase {
+    pub name: String,
+    pub oid: u32,
 }
 
 /// A tablespace in a backup.

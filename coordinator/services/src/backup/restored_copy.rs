@@ -320,7 +320,8 @@ impl ServedCopy {
         tool: &BackupTool,
         mut plan: RestorePlan,
     ) -> anyhow::Result<Option<ReplayProgress>> {
-        let CopyOrder { backup, source, earlier, .. } = order;
+        let CopyOrder { backup, source, earlier, table, .. } = order;
+        plan.database = table.and_then(|(_, database)| database);
         self.publish(self.copy.clone()).await?;
         if let Some(mut stopped) = earlier {
             // The wait for the server has its own time limit.

@@ -30,7 +30,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
-use super::pgbackrest_info::BackupTablespace;
+use super::pgbackrest_info::{BackupDatabase, BackupTablespace};
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 
@@ -38,6 +38,8 @@ use super::tool::{BackupTool, CpuPriority};
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest size of a WAL segment, in bytes.
 const MAX_SEGMENT_SIZE: u64 = 1 << 30;
+/// pgBackRest restores each database with a lower OID.
+const FIRST_USER_OID: u32 = 16_384;
 /// What helps if a tablespace is newer than the backup.
 pub(super) const NEWER_BACKUP: &str =
     "restore on another host, or run matriarchctl backup run for later times";
@@ -185,8 +187,11 @@ impl ScratchServer {
     ) -> anyhow::Result<()> {
         let label = &plan.backup.label;
         let restored = async {
-            let tablespaces = tool.details(label).await?.tablespace.unwrap_or_default();
-            tool.restore(label, self, progress).await.map(|()| tablespaces)
+            let details = tool.details(label).await?;
+            let left_out = needless(settings, plan, &details.databases).await.unwrap_or_default();
+            tool.restore((label, &left_out), self, progress)
+                .await
+                .map(|()| details.tablespace.unwrap_or_default())
         };
         let tablespaces = restored.await.with_context(|| format!("the backup {label} cannot be restored"))?;
         let control = controldata::read(&self.paths).await?;
@@ -413,6 +418,17 @@ impl ScratchServer {
             .await
             .with_context(|| format!("removing {}", self.paths.data_dir.display()))
     }
+}
+
+/// Returns the OIDs of the databases that the plan does not need. `None` unless its database has kept its OID since the
+/// backup: it may have taken the name of another one, or be a copy of it.
+async fn needless(settings: &Settings, plan: &RestorePlan, in_backup: &[BackupDatabase]) -> Option<Vec<u32>> {
+    let wanted = in_backup.iter().find(|it| Some(&it.name) == plan.database.as_ref())?;
+    let session = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await.ok()?;
+    let now = session.query("SELECT oid FROM pg_database WHERE datname = $1", &[&wanted.name]).await.ok()?;
+    let kept = [&*wanted.name, &settings.node.postgresql.database, "postgres", "template0", "template1"];
+    let others = in_backup.iter().filter(|it| !kept.contains(&&*it.name) && it.oid >= FIRST_USER_OID);
+    (now.first()?.try_get::<_, u32>(0).ok()? == wanted.oid).then(|| others.map(|it| it.oid).collect())
 }
 
 /// Returns the expected size of a copy, in bytes. It grows while it replays the WAL since the backup,

@@ -46,6 +46,8 @@ pub(super) struct RestorePlan {
     pub target: RecoveryTarget,
     /// The major version of the backup, if it is from before an upgrade.
     pub earlier_version: Option<u32>,
+    /// The only database that is needed.
+    pub database: Option<String>,
 }
 
 impl RecoveryTarget {
@@ -118,6 +120,7 @@ pub(super) fn plan(
                 timeline,
                 target: RecoveryTarget::Backup,
                 earlier_version: None,
+                database: None,
             });
         }
         (None, None) => return Err("to is missing: a time, an LSN, point:NAME or latest".to_owned()),
@@ -161,7 +164,13 @@ pub(super) fn plan(
         RecoveryTarget::Point(_) => first,
         RecoveryTarget::Backup | RecoveryTarget::Latest => newest_first.next().unwrap_or(first),
     };
-    Ok(RestorePlan { backup: backup.clone(), timeline: ancestry.timeline, target, earlier_version: None })
+    Ok(RestorePlan {
+        backup: backup.clone(),
+        timeline: ancestry.timeline,
+        target,
+        earlier_version: None,
+        database: None,
+    })
 }
 
 /// Like [`plan`], with the backups from before each upgrade. `before_upgrades` has the last timeline of each version.

@@ -154,12 +154,12 @@ impl BackupTool {
     /// Restores the files of a backup. `progress` receives the finished part, in percent.
     pub(super) async fn restore(
         &self,
-        label: &str,
+        (label, left_out): (&str, &[u32]),
         to: &ScratchServer,
         progress: impl FnMut(f64) + Send,
     ) -> anyhow::Result<()> {
         match self {
-            Self::PgBackRest(tool) => tool.restore(label, to, progress).await,
+            Self::PgBackRest(tool) => tool.restore((label, left_out), to, progress).await,
             Self::Commands(tool) => tool.restore(label, to).await,
         }
     }
