@@ -250,6 +250,9 @@ def nodes(cluster):
         run(f"kubectl drain {node} --delete-emptydir-data")
         until("a pod that waits", lambda: "topology spread" in json.dumps(cluster.get(f"pod {leader}")["status"]))
         run(f"kubectl uncordon {node}")
+        cluster.healthy()
+        # No node is spare.
+        cluster.upgrade({"minNodes": 2}, wait=True)
         leader = cluster.healthy()
         # The kubelet hangs, so the old leader goes on beside a new pod with its name and a new volume.
         node, authority = cluster.get(f"pod {leader}")["spec"]["nodeName"], root(cluster)

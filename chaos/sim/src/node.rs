@@ -482,6 +482,7 @@ impl SimNode {
                     .locked_out
                     .then(|| "password authentication failed".to_owned()),
                 frozen: self.server.faults.suspended && self.server.faults.hung.is_some(),
+                is_overloaded: self.server.is_overloaded(),
                 crashed: self.server.crashed,
                 down: self.server.down,
                 catch_up_to: self.server.dir.as_ref().and_then(|dir| dir.minimum_lsn),

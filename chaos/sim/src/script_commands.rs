@@ -157,6 +157,10 @@ impl World {
             ("freeze", []) => self.node(name).server.standby.frozen = true,
             ("thaw", []) => self.node(name).server.standby.frozen = false,
             ("hang", []) => self.node(name).server.faults.hung = Some(now),
+            ("overload", []) => {
+                let faults = &mut self.node(name).server.faults;
+                (faults.hung, faults.overloaded) = (Some(now), Some(now));
+            }
             ("lock-out", []) => self.node(name).server.lock(Some(now)),
             ("by-people", []) => {
                 // The operator started this server, so it has no epoch and no fencer deadline.

@@ -227,6 +227,8 @@ pub struct ServerFaults {
     pub locked_out: bool,
     /// True if a signal has stopped the postmaster.
     pub suspended: bool,
+    /// When it last stopped answering because of its load.
+    pub overloaded: Option<Moment>,
     /// Why the server that is being started will fail.
     pub start_error: Option<String>,
     /// The member whose name a foreign server uses.
@@ -355,6 +357,11 @@ impl SimServer {
     /// True if Postgres takes writes.
     pub fn writable(&self) -> bool {
         self.process == ProcessState::Postmaster && self.primary && !self.is_shut_down()
+    }
+
+    /// True if it does not answer because of its load.
+    pub fn is_overloaded(&self) -> bool {
+        self.faults.hung.is_some() && self.faults.hung == self.faults.overloaded
     }
 
     /// True if it answers SQL.

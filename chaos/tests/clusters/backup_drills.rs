@@ -228,10 +228,10 @@ async fn damaged_backups_are_found_and_named() {
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[700] ^= 1;
     std::fs::write(&file, bytes).unwrap();
-    assert!(refused(&cluster, VERIFY, "bundle/1").await.contains(&label));
+    assert!(refused(&cluster, VERIFY, "invalid checksum").await.contains(&label));
     refused(&cluster, DRILL, &format!("the backup {label} cannot be restored")).await;
     std::fs::remove_file(&file).unwrap();
-    assert!(refused(&cluster, VERIFY, "bundle/1").await.contains("missing"));
+    assert!(refused(&cluster, VERIFY, "file missing").await.contains(&label));
     shell(&backup, "cp -p ../../../saved bundle/1");
 
     let switch = "select pg_walfile_name(pg_create_restore_point('x')), pg_switch_wal()";

@@ -93,7 +93,6 @@ async fn each_way_has_a_true_verdict(cluster: &Cluster) {
             json!({"postgresql": {"pg_hba": ["local all all peer", "host all all all md5", "hostssl replication all all cert"]}}),
             "keeps this member out",
         ),
-        (json!({"backup": {"repository": "/usr/backups"}}), "cannot be written"),
         (json!({"roles": {"a": {"member_of": ["b"]}, "b": {"member_of": ["a"]}}}), "member of itself"),
         (json!({"postgresql": {"ttl": 20}}), "ttl"),
         (json!({"temp_buffers": "9MB"}), "postgresql.parameters"),
@@ -114,6 +113,8 @@ async fn each_way_has_a_true_verdict(cluster: &Cluster) {
         assert_eq!(settings(cluster).await, before, "{change}");
     }
     assert_everywhere(cluster, "geqo", "on").await;
+    let (code, said) = ctl(cluster, "edit-config --force -s backup.repository=/usr/backups").await;
+    assert!(code == 1 && said.contains("cannot be written"), "{said}");
 
     let (code, said) = ctl(cluster, "edit-config --force -p temp_buffers=9MB").await;
     assert!(code == 0 && said.contains("Applied on n1, n2 and n3."), "{said}");

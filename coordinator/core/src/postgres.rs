@@ -25,6 +25,9 @@ pub struct Postgres {
     /// The postmaster is stopped by a signal (state T). It accepts no connections and must be
     /// killed to end.
     pub frozen: bool,
+    /// The server does not answer, but its processes use much CPU time.
+    #[serde(default)]
+    pub is_overloaded: bool,
     /// The server has written its shutdown checkpoint, but still waits for a standby that does not
     /// answer.
     #[serde(default)]

@@ -101,6 +101,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
             silent_since: None,
             locked_out: None,
             frozen: false,
+            is_overloaded: false,
             waits_for_standbys: false,
             is_reading_wal: false,
             is_reloading: false,

@@ -438,6 +438,7 @@ mod tests {
                 silent_since: None,
                 locked_out: None,
                 frozen: false,
+                is_overloaded: false,
                 crashed: None,
                 down: None,
                 catch_up_to: None,

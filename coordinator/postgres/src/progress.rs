@@ -310,7 +310,7 @@ fn last_stage(paths: &Paths) -> (bool, ShutdownPhase) {
 
 /// Returns the CPU time of a process: fields 14 and 15 in `man 5 proc`. They follow the name, which
 /// may contain any character.
-fn cpu_ticks(pid: u32) -> u64 {
+pub fn cpu_ticks(pid: u32) -> u64 {
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = line.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11).take(2);
     fields.filter_map(|field| field.parse::<u64>().ok()).sum()

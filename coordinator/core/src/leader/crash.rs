@@ -135,9 +135,8 @@ fn is_recovery_too_slow(seen: &Observation, memory: &Memory, control: &ControlDa
         || estimated_recovery_time(control) > budget
 }
 
-/// The postmaster runs, but SQL does not answer. Waits `primary_start_timeout` during crash
-/// recovery, otherwise that or `ttl`, whichever is shorter (at least 1 s). Waits 1 s if a signal
-/// stopped the postmaster.
+/// The postmaster runs, but SQL does not answer. Waits `primary_start_timeout` during crash recovery or overload,
+/// otherwise that or `ttl`, whichever is shorter (at least 1 s). Waits 1 s if a signal stopped the postmaster.
 pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     // A promotion needs a login, so only a primary can continue without one.
     let primary = matches!(&seen.storage.data, DataDirState::Present(control) if !control.standby_signal);
@@ -148,9 +147,11 @@ pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
     let recovers = matches!(&seen.storage.data, DataDirState::Present(control) if control.state == ControlState::InCrashRecovery);
     let since = seen.postgres.down.filter(|_| recovers).or(seen.postgres.silent_since).unwrap_or(seen.now);
     let time_limit = seen.settings.failover.primary_start_timeout.max(Duration::from_secs(1));
+    // The next leader would get the same load.
+    let is_overloaded = seen.postgres.is_overloaded && primary && !recovers && !seen.storage.disk.hangs;
     let timeout = match frozen {
         true => step_down::FROZEN_TIMEOUT,
-        false if recovers && primary => time_limit,
+        false if (recovers && primary) || is_overloaded => time_limit,
         false => time_limit.min(seen.settings.ttl),
     };
     let timed_out = seen.now.since(since) >= timeout;
@@ -173,7 +174,10 @@ pub fn handle_silent_server(seen: &Observation, memory: Memory) -> Decision {
         return step_down::stop(seen, memory, Reason::PostmasterFrozen, StopMode::Immediate);
     }
     let ask_step = peers::poll_members(seen);
-    let because = Reason::Busy(String::from("waiting for Postgres to answer"));
+    let because = Reason::Busy(String::from(match is_overloaded {
+        true => "waiting for Postgres, which is overloaded, to answer",
+        false => "waiting for Postgres to answer",
+    }));
     let again = if timed_out { seen.now + Duration::from_secs(1) } else { since + timeout };
     Decision::act(seen, memory, because, ask_step).wake_by(again.min(seen.now + Duration::from_secs(1)))
 }

@@ -5,6 +5,7 @@ pub(crate) mod damaged_wal;
 pub(crate) mod data_dir;
 pub(crate) mod disk_probe;
 mod final_status;
+mod load;
 mod monitoring;
 mod standby_timeline;
 
@@ -26,6 +27,7 @@ use matriarch_postgres::{connection_test, controldata, process, start_stop};
 use crate::instance::blocked::BlockedProcesses;
 use crate::instance::damaged_wal::DamagedWal;
 use crate::instance::data_dir::DataDirReader;
+use crate::instance::load::Load;
 use crate::instance::standby_timeline::StandbyTimeline;
 use crate::lease::error_chain;
 
@@ -79,6 +81,8 @@ struct ServerHealth {
     has_damaged_catalog: bool,
     /// The postmaster was stopped by a signal (SIGSTOP).
     frozen: bool,
+    /// The CPU time of the server while it is silent.
+    load: Load,
     try_again: Moment,
     /// When a new connection last succeeded.
     last_connected: Moment,
@@ -143,6 +147,10 @@ impl Instance {
         // If the server answers, the data directory is read less often.
         self.disk.refresh(&settings.paths, has_session && self.status.is_none()).await;
         let silent = self.postmaster.is_some() && self.status.is_none();
+        match self.postmaster.as_ref().filter(|_| silent && !self.is_stopping()) {
+            Some(postmaster) => self.health.load.measure(postmaster),
+            None => self.health.load = Load::default(),
+        }
         let waits_for_standbys =
             silent && self.disk.last_result().is_some_and(|found| found.waits_for_standbys);
         self.ending.lingering = waits_for_standbys.then(|| self.ending.lingering.unwrap_or(Moment::now()));
@@ -344,6 +352,11 @@ impl Instance {
     /// query since this daemon started.
     pub fn serves_others(&self) -> Option<Moment> {
         self.health.locked_out.as_ref().filter(|_| self.status.is_none()).map(|_| self.health.last_connected)
+    }
+
+    /// Returns true if the server is silent, and its processes use much CPU time.
+    pub fn is_overloaded(&self) -> bool {
+        self.health.load.is_high
     }
 
     /// Returns true if the postmaster was stopped by a signal.

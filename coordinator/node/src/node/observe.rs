@@ -284,6 +284,7 @@ impl Node {
             silent_since: self.postgres.instance.silent_since(),
             locked_out: self.postgres.instance.locked_out(),
             frozen: self.postgres.instance.frozen(),
+            is_overloaded: self.postgres.instance.is_overloaded(),
             waits_for_standbys: self.postgres.instance.waits_for_standbys(),
             is_reading_wal: self.postgres.wal_end.is_reading(),
             is_reloading: self.is_reloading(),
