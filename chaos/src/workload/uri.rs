@@ -50,9 +50,6 @@ impl PrintedUri {
                     settings.push("target_session_attrs=read-write".to_owned());
                 }
                 Some(("keepalives_count", count)) => settings.push(format!("keepalives_retries={count}")),
-                Some(("tcp_user_timeout", ms)) => {
-                    settings.push(format!("tcp_user_timeout={}", ms.parse::<u64>()?.div_ceil(1000)));
-                }
                 _ => settings.push(setting.to_owned()),
             }
         }

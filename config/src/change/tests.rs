@@ -153,6 +153,8 @@ fn each_parameter_reaches_postgres_as_asked_or_is_refused() {
         let words: Vec<&str> = row.split(' ').collect();
         let (name, valid) = match words[..] {
             [name, "integer" | "real", least, ..] => (name, least),
+            // Its last word is an old name of another one.
+            ["wal_level", ..] => ("wal_level", "logical"),
             [name, "bool" | "switch", ..] => (name, "on"),
             [name, "word", words, ..] => (name, words.rsplit(',').find(|word| !word.is_empty()).unwrap()),
             _ => (words[0], "007"),

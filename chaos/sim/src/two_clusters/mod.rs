@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn the_promoted_cluster_keeps_its_commits_and_the_other_one_follows() {
         let (mut returns, mut taken_over, mut withdrawn) = (0, 0, 0);
-        // These seeds have a cluster that is left without a leader, a standby that waits, or a partner that has diverged.
+        // These seeds have a cluster without a leader, a standby that waits, or a partner that has diverged.
         for seed in (0..100).chain([653, 9103, 19023, 20088, 76495]) {
             let pair = TwoClusters::play(seed, false);
             assert_eq!(pair.violations(), [""; 0], "cargo sim --two-clusters --seed {seed}");

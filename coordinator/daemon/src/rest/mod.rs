@@ -574,10 +574,10 @@ mod tests {
         fixture.put("failover", r#"{"leader": "a", "member": "b"}"#);
         let reply = fixture
             .runner
-            .change_settings(old.clone(), &Author::default(), &Edit::Patch(json!({"ttl": 20})))
+            .change_settings(old.clone(), &Author::default(), &Edit::Patch(json!({"pause": true})))
             .await;
-        assert_eq!(text(reply), (409, String::new()));
-        assert_eq!(fixture.config().await, json!({"ttl": 99}));
+        assert_eq!(text(reply).0, 200);
+        assert_eq!(fixture.config().await, json!({"ttl": 99, "pause": true}));
         assert_eq!(text(fixture.runner.cancel_switchover(old).await), (409, String::new()));
         assert_eq!(fixture.requested().await, json!(["a", "b", null]));
     }

@@ -150,7 +150,6 @@ impl ConnectionTarget<'_> {
             Driver::TokioPostgres => {
                 let translate = |(name, value)| match name {
                     "target_session_attrs" => (name, "read-write".to_owned()),
-                    "tcp_user_timeout" => (name, seconds.clone().unwrap_or_default()),
                     "keepalives_count" => ("keepalives_retries", value),
                     _ => (name, value),
                 };
