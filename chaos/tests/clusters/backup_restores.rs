@@ -184,7 +184,7 @@ async fn a_dropped_table_is_read_from_a_copy() {
         (&["--to", "2020-01-01"][..], "the earliest time that works is"),
         (&["--to", "2999-01-01"], "the latest time that works is"),
         (&["--to", "FF/0"], "the latest LSN that works is"),
-        (&["--to", "2026-12-24 17:45 EST"], "add its offset"),
+        (&["--to", "2026-12-24 17:45 IST"], "write its offset"),
         (&["--to", "point:never made"], "was not found: check its name"),
         (&["--backup", "yesterday"], "there is no backup yesterday"),
         (&["--to", "latest", "--into", into], "is not empty"),
