@@ -13,7 +13,7 @@ use nix::sys::socket::SockaddrStorage;
 
 use crate::settings::Settings;
 
-/// Returns why the server would lose TLS, although nobody has asked for that.
+/// Returns why the server would lose TLS, although the change does not turn it off.
 pub(super) fn ends_tls([old, new]: [&Settings; 2], [before, after]: &[Conf; 2]) -> Option<String> {
     let key = new.postgres.own_tls.as_ref().filter(|_| old.postgres.own_tls.is_none())?;
     (before.parameters.contains_key("ssl") && !after.parameters.contains_key("ssl"))
