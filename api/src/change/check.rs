@@ -59,6 +59,13 @@ pub fn check(view: &ClusterView, after: &Value, rule: IfIgnored) -> Result<Remar
     {
         remarks.warnings.push(format!("preferred_site is {site}, but no member is there"));
     }
+    let count = |settings: &Value| settings.get("synchronous_node_count").and_then(Value::as_u64);
+    let standbys = view.members.len().saturating_sub(1) as u64;
+    if let Some(count) = count(after).filter(|asked| *asked > standbys && count(before) != Some(*asked)) {
+        remarks
+            .warnings
+            .push(format!("synchronous_node_count is {count}, but the cluster has only {standbys} standbys"));
+    }
     remarks.add_ignored(change::ignored(before, after), rule)?;
     Ok(remarks)
 }

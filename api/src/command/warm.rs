@@ -45,6 +45,9 @@ pub struct WorkingSetRequest {
     pub after: String,
     /// True before a switchover: an earlier reading is not enough.
     pub is_urgent: bool,
+    /// The turnover of an earlier answer. If it has hardly changed since, the files are left out.
+    #[serde(default)]
+    pub known_turnover: Option<u64>,
 }
 
 /// A piece of the working set.
@@ -54,6 +57,12 @@ pub struct WorkingSetPiece {
     pub files: Vec<CachedFile>,
     /// True if no file follows.
     pub is_last: bool,
+    /// A count of the blocks that had come into shared buffers when the files were listed.
+    #[serde(default)]
+    pub turnover: Option<u64>,
+    /// True if the files are left out, because the standby knows them.
+    #[serde(default)]
+    pub is_unchanged: bool,
     /// The tables that wait for autovacuum. Only the last piece has them.
     pub due: Vec<DueTable>,
 }

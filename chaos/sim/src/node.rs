@@ -79,6 +79,8 @@ pub struct HostFaults {
     pub oldest_wal: u64,
     /// Its files lack what the other members have.
     pub has_lost_data: bool,
+    /// Its `pg_wal` is large for its data.
+    pub has_much_wal: bool,
     /// Jobs that take longer, with their duration.
     pub slow_jobs: BTreeMap<String, Duration>,
 }
@@ -281,6 +283,7 @@ impl SimNode {
             faults: HostFaults {
                 oldest_wal: 0,
                 has_lost_data: false,
+                has_much_wal: false,
                 wall_ahead: 0,
                 unfenceable: false,
                 lost_percent: 0,
@@ -498,6 +501,7 @@ impl SimNode {
                     hangs: self.knows_hung_disk(now),
                     wal: None,
                     has_damaged_files: self.faults.has_lost_data,
+                    has_much_wal: self.faults.has_much_wal,
                     has_repairable_pages: self
                         .config
                         .unfit

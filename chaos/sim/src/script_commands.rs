@@ -108,6 +108,7 @@ impl World {
                 self.node(name).server.disk.is_unmounted = verb == "unmount";
                 self.wake(name);
             }
+            ("much-wal", []) => self.node(name).faults.has_much_wal = true,
             ("lose-data", []) => {
                 let (node, defect) = (self.node(name), matriarch_dcs::Defect::LostData);
                 node.faults.has_lost_data = true;

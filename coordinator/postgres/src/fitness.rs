@@ -1,14 +1,20 @@
 //! Finds what keeps a running server from using its data (docs/src/decisions/0166-fitness.md).
 
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
 use matriarch_dcs::{Defect, Unfit};
 
 use crate::indexes::Staleness;
 use crate::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::upgrade::rows;
-use crate::{ConnectTarget, connection_test};
+use crate::{ConnectTarget, Paths, connection_test, page_scan, run_blocking};
 
 /// The databases that clients use. `xmin` changes with `REFRESH COLLATION VERSION`.
 const DATABASES: &str = "SELECT datname, xmin FROM pg_catalog.pg_database \
+    WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
+const DATABASE_OIDS: &str = "SELECT datname, oid FROM pg_catalog.pg_database \
     WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
 /// Looks for files as `expand_dynamic_library_name` does. `LOAD` would run their code in the live server.
 const MISSING_LIBRARIES: &str = "SELECT probin FROM (SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS used
@@ -100,6 +106,20 @@ pub async fn examine(server: &ConnectTarget, database: &str) -> Result<Option<Un
     }
 }
 
+/// Returns the OIDs of the databases that have an init fork. That is faster than a session in each. Blocking.
+fn with_unlogged_relations(data_dir: &Path) -> io::Result<BTreeSet<String>> {
+    let mut oids = BTreeSet::new();
+    for directory in page_scan::directories(data_dir)? {
+        for file in std::fs::read_dir(data_dir.join(&directory))? {
+            if file?.file_name().as_encoded_bytes().ends_with(b"_init") {
+                oids.extend(directory.rsplit('/').next().map(str::to_owned));
+                break;
+            }
+        }
+    }
+    Ok(oids)
+}
+
 /// Returns what a switchover from this primary would lose, one sentence each. A database that cannot be read is left
 /// out.
 ///
@@ -107,10 +127,15 @@ pub async fn examine(server: &ConnectTarget, database: &str) -> Result<Option<Un
 /// If the databases cannot be listed.
 pub async fn switchover_losses(
     session: &PostgresSession,
-    server: &ConnectTarget,
+    (paths, server): (&Paths, &ConnectTarget),
 ) -> Result<Vec<String>, QueryError> {
     let mut tables = Vec::new();
-    for [database, _] in databases(session).await? {
+    let data_dir = paths.data_dir.clone();
+    let suspects = run_blocking(move || with_unlogged_relations(&data_dir)).await.ok();
+    for [database, oid] in rows(session, DATABASE_OIDS).await? {
+        if suspects.as_ref().is_some_and(|suspects| !suspects.contains(&oid)) {
+            continue;
+        }
         let found = async { rows(&open(server, &database).await?, UNLOGGED).await }.await;
         tables.extend(found.into_iter().flatten().map(|[table]| format!("{table} in {database}")));
     }

@@ -18,7 +18,7 @@ use crate::{ConnectTarget, PostgresLogin};
 pub const CHECK_ROLE: &str = "matriarch_check";
 
 /// The password of a role, as `pg_authid` has it.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct StoredPassword {
     role: String,
     verifier: Secret,

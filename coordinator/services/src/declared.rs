@@ -44,11 +44,14 @@ impl Wanted {
     async fn read(declared: Declarations) -> Self {
         let files =
             declared.roles.clone().into_iter().filter_map(|(name, role)| Some((name, role.password_file?)));
-        let mut passwords = BTreeMap::new();
-        for (role, file) in files {
-            let read = run_blocking(move || Ok(read_password(&file))).await;
-            passwords.insert(role, read.unwrap_or_else(|error| Err(error.to_string())));
-        }
+        let files: Vec<_> = files.collect();
+        let roles: Vec<String> = files.iter().map(|(role, _)| role.clone()).collect();
+        let read = run_blocking(move || {
+            Ok(files.into_iter().map(|(role, file)| (role, read_password(&file))).collect())
+        });
+        let unread =
+            |error: std::io::Error| roles.into_iter().map(|role| (role, Err(error.to_string()))).collect();
+        let passwords = read.await.unwrap_or_else(unread);
         Self { declared, passwords }
     }
 }
@@ -61,6 +64,8 @@ pub struct DeclaredObjects {
     due: Moment,
     /// The declarations that a leader has applied last, as far as this member knows.
     created: Declarations,
+    /// The stored password of each role that was found to match its file. Each comparison hashes 4096 times.
+    matching: BTreeMap<String, (StoredPassword, Secret)>,
 }
 
 impl Service for DeclaredObjects {
@@ -103,7 +108,8 @@ impl Service for DeclaredObjects {
             (!problems.is_empty()).then(|| problems.join("; ")),
             remedy,
         );
-        let differing = if leads { None } else { differing_password(background, &now.1).await };
+        let differing =
+            if leads { None } else { differing_password(background, &now.1, &mut self.matching).await };
         let pause = if !is_open && differing.is_none() { CHECK_INTERVAL } else { RETRY_DELAY };
         let remedy = matriarch_config::advice(
             "copy the leader's file to this host",
@@ -177,18 +183,25 @@ async fn apply_role(
 }
 
 /// Returns the first password file of this host that is missing, or would change a password after a failover.
-async fn differing_password(background: &Background, wanted: &Wanted) -> Option<String> {
+async fn differing_password(
+    background: &Background,
+    wanted: &Wanted,
+    matching: &mut BTreeMap<String, (StoredPassword, Secret)>,
+) -> Option<String> {
+    matching.retain(|role, _| wanted.passwords.contains_key(role));
     for (role, password) in &wanted.passwords {
         let password = match password {
             Ok(password) => password,
             Err(why) => return Some(why.clone()),
         };
         let stored = StoredPassword::read(&*background.session().await?, role).await.ok()?;
-        if stored.is_some_and(|stored| !stored.is(password.reveal())) {
+        let Some(pair) = stored.map(|stored| (stored, password.clone())) else { continue };
+        if matching.get(role) != Some(&pair) && !pair.0.is(password.reveal()) {
             return Some(format!(
                 "its file for {role} has a different password, which would be set if this member led"
             ));
         }
+        matching.insert(role.clone(), pair);
     }
     None
 }

@@ -91,6 +91,9 @@ pub struct DiskState {
     /// Its files lack what a majority of the members has, so Postgres gives wrong answers.
     #[serde(default)]
     pub has_damaged_files: bool,
+    /// It has so much WAL for its data that a catch-up by pages is faster than a crash recovery and `pg_rewind`.
+    #[serde(default)]
+    pub has_much_wal: bool,
 }
 
 /// The volume of `pg_wal`.

@@ -309,7 +309,7 @@ pub enum Reason {
     StuckBeforeTimeline(Timeline),
     /// Logical replication slots of the leader are missing on this standby.
     CopySlots(NodeName),
-    /// This standby catches up by pages, because its WAL is gone or its catalogs are damaged.
+    /// This standby catches up by pages, because its WAL is gone, its catalogs are damaged, or it has diverged.
     CatchUp,
     /// This standby cannot start or cannot replay, so it goes to the next step.
     Stalled,

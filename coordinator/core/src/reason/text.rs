@@ -55,7 +55,7 @@ impl fmt::Display for Reason {
             Self::VolumeAppeared => f.write_str("the data volume is mounted now: the daemon exits, to start again with the store on it"),
             Self::Stalled => f.write_str("this standby makes no progress beside a healthy leader, so it gets the leader's files"),
             Self::UnfinishedDataDir(Unfinished::CatchUp) => f.write_str("a catch-up of this data directory was interrupted: Postgres is not started, and the catch-up resumes when there is a leader"),
-            Self::CatchUp => f.write_str("catching up by pages: the WAL that this standby needs is gone, or its files are damaged"),
+            Self::CatchUp => f.write_str("catching up by pages: the WAL that this standby needs is gone, its files are damaged, or it has diverged"),
             Self::RepairPages => f.write_str("restarting this standby to replace its damaged pages with those of other members"),
             Self::UnfinishedDataDir(Unfinished::Bootstrap) => f.write_str("this node's bootstrap did not finish: moving its files to the quarantine"),
             Self::CreateCluster => f.write_str("trying to bootstrap a new cluster"),

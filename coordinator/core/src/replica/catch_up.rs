@@ -118,12 +118,17 @@ pub fn after_lost_wal(seen: &Observation, memory: &Memory, leader: &NodeName) ->
         .then(|| bootstrap::reclone(seen, memory.clone(), leader, RemovalReason::FailedRewind, wal_is_gone()))
 }
 
+/// True if a crashed primary that has diverged tries a catch-up before a rewind.
+pub fn is_faster(seen: &Observation, memory: &Memory) -> bool {
+    seen.me.repair.by_pages && seen.storage.disk.has_much_wal && memory.last_failure(is_rejoin).is_none()
+}
+
 /// True if a catch-up or a full copy follows this failure of a diverged server. After a failed copy, it all begins
-/// again.
-pub fn follows(failure: &Failure) -> bool {
+/// again. `is_intact` is true if no repair has changed the files.
+pub fn follows(failure: &Failure, is_intact: bool) -> bool {
     match failure.task {
         Task::Rewind { .. } => failure.rewinds >= REWINDS,
-        Task::CatchUp { .. } => true,
+        Task::CatchUp { .. } => failure.rewinds > 0 || !is_intact,
         _ => false,
     }
 }

@@ -134,6 +134,13 @@ pub fn start(seen: &Observation, mut memory: Memory, leader: &NodeName) -> Decis
         {
             handle_divergence(seen, memory, leader, control, history, fork)
         }
+        Some(HistoryComparison::Diverged { fork })
+            if control.checkpoint < fork
+                && catch_up::is_faster(seen, &memory)
+                && !may_have_commits_that_leader_lacks(seen, leader) =>
+        {
+            catch_up::next_step(seen, memory, leader, Reason::CatchUp)
+        }
         _ if can_rewind(seen, control) => {
             Decision::act(seen, memory, Reason::RecoverFirst, [Step::Begin(Task::RecoverCrash)])
         }
@@ -277,7 +284,9 @@ fn rewind(
     max_failures: u32,
 ) -> Decision {
     let failed = memory.last_failure(is_rejoin).cloned();
-    if seen.me.repair.by_pages && failed.as_ref().is_some_and(catch_up::follows) {
+    let is_intact = matches!(seen.storage.data, DataDirState::Present(_));
+    if seen.me.repair.by_pages && failed.as_ref().is_some_and(|failure| catch_up::follows(failure, is_intact))
+    {
         return catch_up::next_step(seen, memory, leader, because);
     }
     let clones = |failed: &&Failure| {

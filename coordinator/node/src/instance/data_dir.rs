@@ -24,6 +24,11 @@ const MAX_AGE: Duration = Duration::from_secs(3);
 /// The maximum age if there is little free space, or if the directory could not be read.
 const SHORT_MAX_AGE: Duration = Duration::from_millis(500);
 
+/// With less WAL than this, in bytes, a rewind is quick.
+const MUCH_WAL: u64 = 384 << 20;
+/// Comparing so many bytes of pages takes as long as recovering and copying one byte of WAL.
+const PAGES_PER_WAL: u64 = 8;
+
 const NO_CONTROL: &str = "it holds files, but no global/pg_control";
 
 /// The result of one read of the data directory.
@@ -69,6 +74,8 @@ pub struct DataDirReading {
     free_space: FreeSpace,
     /// Free bytes on the volume of `pg_wal`.
     free_for_wal: Option<u64>,
+    /// The number of files in `pg_wal`.
+    pub wal_files: u64,
 }
 
 /// Whether the data directory has files.
@@ -196,6 +203,7 @@ fn read(paths: &Paths, before: FreeSpace) -> DataDirReading {
         special_file: paths::special_file(&paths.data_dir),
         free_space: FreeSpace::refresh(paths, before),
         free_for_wal: free_bytes(&paths.wal()),
+        wal_files: std::fs::read_dir(paths.wal()).map_or(0, |files| files.count() as u64),
     }
 }
 
@@ -365,6 +373,17 @@ impl Instance {
             to_recover: self.wal.last_flush.ahead_of(head.redo),
             recovery_rate: self.wal.rate.0,
         })
+    }
+}
+
+impl Instance {
+    /// True if a catch-up by pages is faster than a rewind of data of this size, in bytes. `pg_rewind` copies all WAL of
+    /// its source, which keeps about as much as this server. A catch-up reads all pages, and trusts them only with
+    /// checksums.
+    pub fn has_much_wal(&self, data_size: u64) -> bool {
+        let (Some(control), Some(found)) = (&self.control, self.disk.last_result()) else { return false };
+        let size = found.wal_files * control.wal_segment_size;
+        control.checksums && size >= MUCH_WAL.max(data_size / PAGES_PER_WAL)
     }
 }
 

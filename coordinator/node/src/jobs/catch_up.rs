@@ -1,4 +1,4 @@
-//! Lets a stopped server catch up by pages, if it can neither get its WAL nor be rewound.
+//! Lets a stopped server catch up by pages, if it cannot get its WAL, or in place of a rewind.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub async fn run(context: &JobContext, leader: &NodeName, from: &NodeName) -> an
         progress: context.progress.clone(),
     };
     let event = AuditEvent {
-        why: format!("it gets the pages of {from}, because it can neither stream nor be rewound"),
+        why: format!("it gets the pages of {from}, because it cannot stream"),
         ..audit::new_event(settings.node.name.as_str(), audit::CATCH_UP, paths)
     };
     context.pages.borrow().check_undisputed()?;

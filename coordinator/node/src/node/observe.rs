@@ -257,6 +257,11 @@ impl Node {
             wal: disk.wal_space(),
             has_repairable_pages: self.postgres.pages.can_repair(),
             has_damaged_files: self.postgres.pages.has_damaged_files(),
+            has_much_wal: self
+                .postgres
+                .pages
+                .data_size()
+                .is_some_and(|size| self.postgres.instance.has_much_wal(size)),
         }
     }
 

@@ -24,10 +24,12 @@ type Answers = BTreeMap<NodeName, (Moment, PeerAnswer)>;
 /// from leading, as in `why`.
 pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<String>>) -> CommandReply {
     let Some(session) = &context.session else { return CommandReply::text(503, "Postgres does not answer") };
-    let losses = match fitness::switchover_losses(session, &context.settings.local()).await {
-        Ok(losses) => losses,
-        Err(error) => return CommandReply::text(503, error.to_string()),
-    };
+    let losses =
+        match fitness::switchover_losses(session, (&context.settings.paths, &context.settings.local())).await
+        {
+            Ok(losses) => losses,
+            Err(error) => return CommandReply::text(503, error.to_string()),
+        };
     let first = ask(&context).await;
     let mut last = first.clone();
     let is_replaying =

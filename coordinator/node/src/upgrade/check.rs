@@ -19,6 +19,7 @@ use matriarch_postgres::parameters::{
     ParameterCatalog, {self},
 };
 use matriarch_postgres::process::PidFile;
+use matriarch_postgres::upgrade::bundle::{self, LastCheckpoint, RelationFiles};
 use matriarch_postgres::upgrade::private_server::{PrivateAccess, PrivateServer};
 use matriarch_postgres::upgrade::{
     ClusterTemplate, inspection, stored_words, {self},
@@ -41,6 +42,8 @@ const PROGRAMS: &str = "initdb pg_upgrade pg_ctl pg_controldata pg_resetwal pg_d
 /// What clients wait besides `pg_upgrade`, in multiples of the time of `initdb`: the stop, the standbys and the start.
 /// Like `initdb`, these steps start servers and write catalogs, so they are slower by the same factor on a busy host.
 const OVERHEAD: u32 = 2;
+/// The leader packs the catalogs. A standby writes and syncs them, which takes about three times as long.
+const CATALOG_PASSES: u32 = 4;
 /// What the kernel needs to release one MB of shared buffers, first on the primary and then on a standby.
 const BUFFER_TIME: Duration = Duration::from_micros(600);
 
@@ -372,6 +375,17 @@ impl Scratch<'_> {
         self.copy_schema(&old).await.map_err(failed)?;
         let began = Moment::now();
         upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(failed)?;
-        Ok(Moment::now().since(began) + initdb * OVERHEAD)
+        let upgraded = Moment::now();
+        let packed = run_blocking(move || {
+            let before = RelationFiles::list(&old.data_dir)?;
+            bundle::pack(
+                &new.data_dir,
+                &before,
+                LastCheckpoint::default(),
+                &old.data_dir.join(workspace::BUNDLE),
+            )
+        });
+        packed.await?;
+        Ok(upgraded.since(began) + initdb * OVERHEAD + Moment::now().since(upgraded) * CATALOG_PASSES)
     }
 }

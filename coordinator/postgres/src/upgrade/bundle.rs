@@ -1,19 +1,23 @@
 //! The bundle: what a standby needs to build the upgraded data directory from its own files. It names the relations
 //! that `pg_upgrade` has linked, and contains all other files. All functions block.
 //!
-//! Format: the [`Manifest`] as one line of JSON, then the contents of its files.
+//! Format: the [`Manifest`] as one line of JSON, then the contents of its files (`twins.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use matriarch_dcs::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
+use super::twins::Twins;
 use crate::controldata::ControlFile;
 use crate::{files, slots, tablespaces};
+
+/// How much of a file is read or written at once, in bytes.
+const BUFFER_SIZE: usize = 128 << 10;
 
 /// What must be equal on the leader and a standby. With any difference the standby would start and stream, and have
 /// wrong rows.
@@ -131,8 +135,10 @@ pub fn pack(new: &Path, before: &RelationFiles, checkpoint: LastCheckpoint, bund
     }
     let mut writer = BufWriter::new(File::create(bundle)?);
     writeln!(writer, "{}", serde_json::to_string(&manifest)?)?;
+    let mut twins = Twins::default();
     for (path, _, stored) in manifest.files.iter().filter(|(.., stored)| *stored > 0) {
-        io::copy(&mut File::open(new.join(path))?.take(*stored), &mut writer)?;
+        let mut file = BufReader::with_capacity(BUFFER_SIZE, File::open(new.join(path))?);
+        twins.pack((path, *stored), &mut file, &mut writer)?;
     }
     writer.flush()
 }
@@ -186,10 +192,11 @@ impl OpenBundle {
             .filter(|path| is_wanted(path))
             .try_for_each(|path| builder.create(new.join(path)))?;
         self.manifest.files.push(("standby.signal".into(), 0, 0));
+        let mut twins = Twins::default();
         for (path, size, stored) in &self.manifest.files {
             if path.starts_with("pg_replslot") {
                 let mut state = Vec::new();
-                (&mut self.contents).take(*stored).read_to_end(&mut state)?;
+                twins.unpack((path, *stored), &mut self.contents, &mut state)?;
                 if path.parent().is_some_and(is_wanted) {
                     // A copy without this flag would block the synchronization of its slot.
                     let state = slots::synced(&state).filter(|_| syncs_slots).unwrap_or(state);
@@ -197,14 +204,14 @@ impl OpenBundle {
                 }
                 continue;
             }
-            let mut file = File::options().write(true).create_new(true).mode(mode).open(new.join(path))?;
-            if *stored > 0 && io::copy(&mut (&mut self.contents).take(*stored), &mut file)? != *stored {
-                return Err(io::Error::other("the bundle is incomplete"));
-            }
+            let file = File::options().write(true).create_new(true).mode(mode).open(new.join(path))?;
+            let mut file = BufWriter::with_capacity(BUFFER_SIZE, file);
+            twins.unpack((path, *stored), &mut self.contents, &mut file)?;
             file.write_all(&vec![
                 0;
                 usize::try_from(size.saturating_sub(*stored)).map_err(io::Error::other)?
             ])?;
+            file.flush()?;
         }
         let mut missing: BTreeSet<&PathBuf> = self.manifest.relations.keys().collect();
         for (file, _) in RelationFiles::list(old)?.0.values() {

@@ -5,6 +5,7 @@ pub mod carried;
 pub mod inspection;
 pub mod private_server;
 pub mod stored_words;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::fs;

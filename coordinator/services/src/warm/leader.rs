@@ -57,14 +57,18 @@ pub(super) struct Reading {
     buffers_pace: Pace,
     files: Vec<CachedFile>,
     files_pace: Pace,
+    /// The turnover when the files were listed.
+    files_turnover: Option<u64>,
     /// The due tables of each database, and its value of [`vacuum::changes`].
     due: BTreeMap<String, (String, Vec<DueTable>)>,
     due_pace: Pace,
 }
 
 impl Reading {
-    /// Renews the parts that are due. A part that cannot be read stays as it is.
-    async fn renew(&mut self, background: &Background, is_urgent: bool) -> std::io::Result<()> {
+    /// Renews the parts that are due. A part that cannot be read stays as it is. Returns false if the standby's list of
+    /// files is still good.
+    async fn renew(&mut self, background: &Background, request: &WorkingSetRequest) -> std::io::Result<bool> {
+        let is_urgent = request.is_urgent;
         let began = Moment::now();
         if self.due_pace.is_due(is_urgent) && background.status().postgres.writable {
             if let Err(error) = self.read_due_tables(background).await {
@@ -72,9 +76,19 @@ impl Reading {
             }
             self.due_pace = Pace::since(began);
         }
+        let turnover = match background.session().await {
+            Some(session) => working_set::buffer_turnover(&session).await.ok(),
+            None => None,
+        };
+        if turnover.zip(request.known_turnover).is_some_and(|(now, known)| now.abs_diff(known) < MIN_TURNOVER)
+        {
+            return Ok(false);
+        }
         let began = Moment::now();
-        if self.buffers_pace.is_due(is_urgent) && background.may_write() {
-            if let Err(error) = self.read_buffers(background).await {
+        if let Some(turnover) =
+            turnover.filter(|_| self.buffers_pace.is_due(is_urgent) && background.may_write())
+        {
+            if let Err(error) = self.read_buffers(background, turnover).await {
                 tracing::debug!("shared buffers were not listed: {error}");
             }
             self.buffers_pace = Pace::since(began);
@@ -84,15 +98,12 @@ impl Reading {
             let (data_dir, buffered) =
                 (background.settings().paths.data_dir.clone(), Arc::clone(&self.buffered));
             self.files = run_blocking(move || working_set::read(&data_dir, &buffered)).await?;
-            self.files_pace = Pace::since(began);
+            (self.files_pace, self.files_turnover) = (Pace::since(began), turnover);
         }
-        Ok(())
+        Ok(true)
     }
 
-    async fn read_buffers(&mut self, background: &Background) -> Result<(), QueryError> {
-        let Some(monitoring) = background.session().await else { return Ok(()) };
-        let turnover = working_set::buffer_turnover(&monitoring).await?;
-        drop(monitoring);
+    async fn read_buffers(&mut self, background: &Background, turnover: u64) -> Result<(), QueryError> {
         if turnover.abs_diff(self.turnover) >= MIN_TURNOVER {
             self.turnover = turnover;
             let timeouts = SessionTimeouts { deadline: BUFFERS_TIMEOUT, statement_timeout: BUFFERS_TIMEOUT };
@@ -129,10 +140,14 @@ impl Warmer {
             return CommandReply::text(409, "this member does not lead");
         }
         let mut reading = self.reading.lock().await;
+        let mut has_news = true;
         if request.after.is_empty() {
-            if let Err(error) = reading.renew(&self.background, request.is_urgent).await {
-                return CommandReply::text(503, format!("the data directory cannot be read: {error}"));
-            }
+            has_news = match reading.renew(&self.background, &request).await {
+                Ok(has_news) => has_news,
+                Err(error) => {
+                    return CommandReply::text(503, format!("the data directory cannot be read: {error}"));
+                }
+            };
             // Until its promotion has ended, a new leader must keep the tables of the old one.
             if self.background.status().postgres.writable {
                 self.due.send_modify(|due| {
@@ -140,8 +155,14 @@ impl Warmer {
                 });
             }
         }
-        let (mut piece, mut size) = (WorkingSetPiece { is_last: true, ..WorkingSetPiece::default() }, 0);
-        for file in reading.files.iter().filter(|file| file.path > request.after) {
+        let mut piece = WorkingSetPiece {
+            is_last: true,
+            turnover: reading.files_turnover,
+            is_unchanged: !has_news,
+            ..WorkingSetPiece::default()
+        };
+        let mut size = 0;
+        for file in reading.files.iter().filter(|file| has_news && file.path > request.after) {
             if size >= PIECE_SIZE {
                 piece.is_last = false;
                 break;

@@ -7,11 +7,12 @@ use anyhow::{Context as _, ensure};
 use matriarch_api::command::warm::{CachedFile, WORKING_SET, WorkingSetPiece, WorkingSetRequest};
 use matriarch_api::status::Warmth;
 use matriarch_dcs::url::call_url;
-use matriarch_dcs::{Moment, PostgresRole, PostgresState};
+use matriarch_dcs::{Epoch, Moment, PostgresRole, PostgresState};
 use matriarch_postgres::working_set::{
     Run, {self},
 };
 use matriarch_postgres::{run_blocking, upgrade};
+use rustix::time::{ClockId, clock_gettime};
 
 use super::{WarmUpState, Warmer};
 
@@ -32,6 +33,30 @@ const READERS_INTERVAL: Duration = Duration::from_millis(250);
 /// A round makes at most this many surveys.
 const MAX_SURVEYS: usize = 256;
 
+/// A survey that takes less CPU time is simply repeated.
+const CHEAP_SURVEY: Duration = Duration::from_millis(100);
+/// After a round that has left nothing to read, the pause is at least this many times the CPU time of a survey.
+const COST_FACTOR: u32 = 100;
+/// While the leader reads nothing new, a costly survey is repeated only this often.
+const UNCHANGED_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A round that has left nothing to read.
+#[derive(Debug, Clone, Copy)]
+struct CompleteRound {
+    ended_at: Moment,
+    /// The CPU time of its last survey.
+    cost: Duration,
+    /// The leader of that time, and its turnover.
+    epoch: Epoch,
+    turnover: Option<u64>,
+}
+
+/// The working set of the leader.
+struct WorkingSet {
+    files: Vec<CachedFile>,
+    turnover: Option<u64>,
+}
+
 /// What the clients of a standby do.
 #[derive(Debug, Clone, Copy, Default)]
 struct Readers {
@@ -41,10 +66,16 @@ struct Readers {
     wait: bool,
 }
 
+/// Returns the CPU time of this thread.
+fn thread_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 impl Warmer {
     /// Runs one round after the other, as long as the daemon.
     pub(super) async fn follow_working_set(&self) {
         let (mut warm_up, mut pause) = (self.warm_up.subscribe(), IDLE_INTERVAL);
+        let mut last: Option<CompleteRound> = None;
         loop {
             drop(tokio::time::timeout(pause, warm_up.wait_for(|state| state.is_wanted)).await);
             let is_urgent = warm_up.borrow().is_wanted;
@@ -53,13 +84,16 @@ impl Warmer {
             }
             pause = IDLE_INTERVAL;
             if self.may_take_over() {
-                pause = INTERVAL;
-                if let Err(error) = self.round(is_urgent).await {
+                last = self.round(is_urgent, last).await.unwrap_or_else(|error| {
                     tracing::debug!("the leader's working set was not read: {error:#}");
                     self.publish(None);
-                }
+                    None
+                });
+                let rest = last.map(|it| Moment::now().until(it.ended_at + it.cost * COST_FACTOR));
+                pause = rest.unwrap_or_default().clamp(INTERVAL, UNCHANGED_INTERVAL);
             }
             if !self.may_take_over() {
+                last = None;
                 self.publish(None);
             }
             if is_urgent {
@@ -88,8 +122,23 @@ impl Warmer {
     }
 
     /// Fetches the working set, and reads its missing blocks until that brings no gain.
-    async fn round(&self, is_urgent: bool) -> anyhow::Result<()> {
-        let files = Arc::new(self.fetch(is_urgent).await?);
+    async fn round(
+        &self,
+        is_urgent: bool,
+        last: Option<CompleteRound>,
+    ) -> anyhow::Result<Option<CompleteRound>> {
+        let epoch = self.background.view().epoch();
+        let known = last.filter(|it| {
+            it.cost >= CHEAP_SURVEY
+                && it.epoch == epoch
+                && Moment::now().since(it.ended_at) < UNCHANGED_INTERVAL
+        });
+        let Some(WorkingSet { files, turnover }) =
+            self.fetch(is_urgent, known.and_then(|it| it.turnover)).await?
+        else {
+            return Ok(last);
+        };
+        let files = Arc::new(files);
         let (mut before, data_dir) = (None, self.background.settings().paths.data_dir.clone());
         for _ in 0..MAX_SURVEYS {
             let spares_active_cache = !is_urgent && self.readers().await.exist;
@@ -99,23 +148,31 @@ impl Warmer {
                 let memory = matriarch_os::memory::read()?;
                 // The active cache is the working set itself, and what the standby's own clients use.
                 let in_use = if spares_active_cache { memory.active_cache.saturating_sub(own) } else { 0 };
-                Ok(working_set::survey(&data_dir, &files, memory.for_cache.saturating_sub(in_use) / 10 * 8))
+                let (room, began) = (memory.for_cache.saturating_sub(in_use) / 10 * 8, thread_time());
+                Ok((working_set::survey(&data_dir, &files, room), thread_time().saturating_sub(began)))
             });
-            let (warmth, missing) = survey.await?;
+            let ((warmth, missing), cost) = survey.await?;
             self.publish(Some(warmth));
+            if missing.is_empty() {
+                return Ok(Some(CompleteRound { ended_at: Moment::now(), cost, epoch, turnover }));
+            }
             // The kernel drops as much as it reads if the room was overestimated.
             let is_futile =
                 before.is_some_and(|(cached, read): (u64, u64)| warmth.cached < cached + read / 2);
-            if missing.is_empty() || is_futile || !self.load(warmth, &missing).await? {
+            if is_futile || !self.load(warmth, &missing).await? {
                 break;
             }
             before = Some((warmth.cached, missing.iter().map(Run::bytes).sum()));
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Fetches all pieces from the leader, and notes its due tables.
-    async fn fetch(&self, is_urgent: bool) -> anyhow::Result<Vec<CachedFile>> {
+    /// Fetches all pieces from the leader, and notes its due tables. `None` if nothing has changed since that turnover.
+    async fn fetch(
+        &self,
+        is_urgent: bool,
+        known_turnover: Option<u64>,
+    ) -> anyhow::Result<Option<WorkingSet>> {
         let view = self.background.view();
         let leader = view.leader_member().context("there is no leader")?;
         ensure!(!leader.runs_patroni(), "the leader runs Patroni");
@@ -124,7 +181,8 @@ impl Warmer {
             (call_url(url, WORKING_SET.route.path.trim_start_matches('/')), Vec::<CachedFile>::new());
         loop {
             let after = files.last().map(|file| file.path.clone()).unwrap_or_default();
-            let request = serde_json::to_value(WorkingSetRequest { after: after.clone(), is_urgent })?;
+            let request =
+                serde_json::to_value(WorkingSetRequest { after: after.clone(), is_urgent, known_turnover })?;
             let mut watched = self.background.watched.clone();
             let answer = tokio::select! {
                 answer = self.background.client.ask("POST", &url, Some(&request), FETCH_TIMEOUT) => answer?,
@@ -138,7 +196,7 @@ impl Warmer {
             if piece.is_last {
                 self.due
                     .send_modify(|due| *due = super::DueTables { seen: piece.due, inherited: Vec::new() });
-                return Ok(files);
+                return Ok((!piece.is_unchanged).then_some(WorkingSet { files, turnover: piece.turnover }));
             }
             ensure!(files.last().is_some_and(|file| file.path > after), "the leader repeats its answer");
         }

@@ -154,7 +154,13 @@ async fn read_check(access: &ClusterAccess, seen: &ClusterSnapshot) -> anyhow::R
 
 /// Prints what a switchover would lose, and returns the whole check. It is empty if the leader does not tell that.
 pub async fn warn_about_losses(access: &ClusterAccess, seen: &ClusterSnapshot) -> SwitchoverCheck {
-    let checked = read_check(access, seen).await.unwrap_or_default();
+    let began = Moment::now();
+    let checked = read_check(access, seen).await.unwrap_or_else(|_| {
+        if Moment::now().since(began) >= CHECK_TIMEOUT {
+            note("Warning: the leader's check has timed out, so it is not known whether unlogged tables will be emptied");
+        }
+        SwitchoverCheck::default()
+    });
     checked.losses.iter().for_each(|loss| note(format!("Warning: {loss}")));
     checked
 }

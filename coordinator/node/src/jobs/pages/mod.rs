@@ -328,7 +328,7 @@ impl PageVerifier {
             if errors.bad_page && !std::mem::replace(&mut record.has_met_bad_page, true) {
                 self.due = Moment::default();
             }
-            // The scan of a large member takes too long, so clients wait only for a handover.
+            // The scan of a large member takes too long, so the election waits only for a handover.
             let is_worth_waiting = !record.is_unverified || situation.is_some_and(|it| it.has_successor);
             let is_scanning =
                 is_worth_waiting && record.scan.as_ref().is_some_and(|scan| scan.reason == ScanReason::Start);
@@ -352,7 +352,9 @@ impl PageVerifier {
     pub fn holds_statements(&self) -> bool {
         let record = self.record.borrow();
         let is_damaged = record.has_lost_data() || !record.damaged.is_empty();
-        self.is_gate_closed || (is_damaged && Moment::now() < record.hold_until)
+        // If all hosts have crashed, no member can take the clients of this one.
+        let is_scanning = record.is_unverified && record.error.is_none() && self.gate.is_early();
+        self.is_gate_closed || is_scanning || (is_damaged && Moment::now() < record.hold_until)
     }
 
     /// Returns true if the next round should begin. Without a session it needs another member.
@@ -434,6 +436,12 @@ impl PageVerifier {
     pub fn has_damaged_files(&self) -> bool {
         let record = self.record.borrow();
         record.has_lost_data() && !record.is_in_dispute() && record.failing_disk().is_none()
+    }
+
+    /// Returns the size of the tables and indexes at the last scan, in bytes.
+    pub fn data_size(&self) -> Option<u64> {
+        let record = self.record.borrow();
+        record.scan.as_ref().and_then(|scan| scan.total).or(record.verified.map(|(_, size)| size))
     }
 
     /// Returns true if a repair would replace a page.

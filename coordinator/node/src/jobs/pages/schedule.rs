@@ -119,6 +119,11 @@ impl Gate {
         is_new
     }
 
+    /// True while statements may still wait for this server in its present role.
+    pub(super) fn is_early(&self) -> bool {
+        self.situation.is_some() && Moment::now().since(self.since) < CHECK_WAIT
+    }
+
     /// True if the cluster had a leader, and has none in this situation.
     pub(super) fn loses_leader(&self, now: Option<Situation>) -> bool {
         self.situation.is_some_and(|before| before.has_leader) && now.is_some_and(|now| !now.has_leader)
@@ -132,7 +137,7 @@ impl Gate {
         }
         let Some(situation) = self.situation else { return !self.has_given_up };
         let is_working = is_scanning || !(schedule.has_failed() || situation.is_alone);
-        let is_closed = !self.has_given_up && is_working && Moment::now().since(self.since) < CHECK_WAIT;
+        let is_closed = !self.has_given_up && is_working && self.is_early();
         self.has_given_up |= !is_closed && situation.is_primary;
         is_closed
     }
