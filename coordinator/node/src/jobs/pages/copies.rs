@@ -40,6 +40,8 @@ pub struct OwnFiles {
 /// What the other members have of one page, from the least to the most useful.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PageCopy {
+    /// None of them has answered.
+    Unknown,
     /// Nothing valid.
     Missing,
     /// A version that recovery has not reached here. It would give wrong answers until then.
@@ -78,10 +80,10 @@ pub(super) async fn open(server: ConnectTarget) -> anyhow::Result<PostgresSessio
     Ok(session)
 }
 
-/// Returns the best copy of each page. A member that does not answer has none. With `may_flush`, a standby whose files
+/// Returns the best copy of each page. With `may_flush`, a standby whose files
 /// are too old is asked for a restart point.
 pub async fn find(context: &JobContext, own: OwnFiles, pages: &[PageId], may_flush: bool) -> Vec<PageCopy> {
-    let mut best = vec![(PageCopy::Missing, 0); pages.len()];
+    let mut best = vec![(PageCopy::Unknown, 0); pages.len()];
     for (name, member) in members(context).filter(|(name, _)| **name != context.settings.node.name) {
         let read = async { read(&connect(context, name, member).await?, own, pages, may_flush).await };
         let (is_settled, contents) = match read.await {
@@ -92,6 +94,9 @@ pub async fn find(context: &JobContext, own: OwnFiles, pages: &[PageId], may_flu
             }
         };
         for ((page, content), (best, empty)) in pages.iter().zip(contents).zip(&mut best) {
+            if *best == PageCopy::Unknown {
+                *best = PageCopy::Missing;
+            }
             let Some(content) = content else { continue };
             let copy = match page.check(&content, own.has_checksums) {
                 PageState::Valid(version) if version.lsn >= own.redo.0 => PageCopy::TooNew,

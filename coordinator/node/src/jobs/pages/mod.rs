@@ -4,6 +4,7 @@
 //! The work is done in rounds of a few seconds, so that each has the present view of the cluster.
 
 mod compare;
+mod confirm;
 pub(super) mod copies;
 pub mod peers;
 mod poll;
@@ -122,6 +123,9 @@ pub struct PageRecord {
     was_disturbed: bool,
     #[serde(skip)]
     comparison: ComparisonSchedule,
+    /// How many rounds in a row have left the scan where it was.
+    #[serde(skip)]
+    retries: u32,
     /// Until when statements wait, because they could read wrong rows.
     #[serde(skip)]
     hold_until: Moment,

@@ -25,22 +25,20 @@ use super::compare::{
 use super::copies::{
     OwnFiles, PageCopy, {self},
 };
-use super::{MAX_DAMAGED, PageId, PageRecord, Scan, ScanReason, shared_damage, update};
+use super::{MAX_DAMAGED, PageId, PageRecord, Scan, ScanReason, confirm, shared_damage, update};
 use crate::jobs::JobContext;
 
 /// How long a round scans.
 const ROUND_TIME: Duration = Duration::from_secs(10);
 /// The lowest speed of a scheduled scan, in bytes per second.
 const SLOW_RATE: u64 = 8 << 20;
-/// Pause before an invalid page is read again. A read can meet a write.
-const REREAD_DELAY: Duration = Duration::from_millis(50);
+/// The first and the longest pause before pages are read again that no other member could judge.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 /// Pause between two searches for copies. Each can cost a checkpoint.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 /// After a scan that has not found the cause of a checksum failure, the next one waits this many times as long as it
 /// took.
 const RESCAN_FACTOR: u64 = 4;
-/// How many empty pages are compared at once.
-const PAGES_PER_QUERY: usize = 256;
 /// How many files the sentence about the damage names.
 const NAMED_FILES: usize = 3;
 const LAST_PAGES_WAY_OUT: &str = "compare their tables with a backup; then run matriarchctl quarantine purge";
@@ -227,6 +225,12 @@ async fn continue_scan(
     mut comparison: Option<Comparison>,
 ) -> anyhow::Result<()> {
     let Some(mut scan) = context.pages.borrow().scan.clone() else { return Ok(()) };
+    // After a reboot, a page that no other member has judged is not verified.
+    let needs_others = scan.reason == ScanReason::Start
+        || (context.pages.borrow().is_unverified && scan.reason != ScanReason::Operator);
+    if needs_others && comparison.is_none() {
+        return try_again_later(context).await;
+    }
     let data_dir = &context.settings.paths.data_dir;
     if scan.total.is_none() {
         if scan.reason == ScanReason::Operator {
@@ -267,12 +271,17 @@ async fn continue_scan(
         }
     }
     scan.done += all.size;
+    let mut is_compared = true;
     if let Some(mut comparison) = comparison
         && let Err(error) = comparison.judge_pages(context).await
     {
         tracing::info!("some pages were not compared with those of the other members: {error:#}");
+        is_compared = false;
     }
-    let damaged = confirm(context, all, has_checksums).await?;
+    let confirm::Verdict { damaged, is_incomplete } = confirm::run(context, all, has_checksums).await?;
+    if needs_others && damaged.is_empty() && (is_incomplete || !is_compared) {
+        return try_again_later(context).await;
+    }
     if !damaged.is_empty() {
         if scan.reason == ScanReason::Start {
             update(context, PageRecord::hold_statements);
@@ -287,11 +296,20 @@ async fn continue_scan(
         shared_damage::judge(context).await;
     }
     update(context, |record| {
+        record.retries = 0;
         record.scan = Some(Scan { next: scanner.next.clone().unwrap_or_default(), ..scan });
     });
     if scanner.next.is_none() || is_hopeless {
         finish_scan(context);
     }
+    Ok(())
+}
+
+/// Waits, and leaves the scan where it was before this round.
+async fn try_again_later(context: &JobContext) -> anyhow::Result<()> {
+    let retries = context.pages.borrow().retries;
+    update(context, |record| record.retries += 1);
+    tokio::time::sleep((RETRY_DELAYS.0 * (1 << retries.min(8))).min(RETRY_DELAYS.1)).await;
     Ok(())
 }
 
@@ -322,61 +340,17 @@ fn finish_scan(context: &JobContext) {
     });
 }
 
-async fn settle(context: &JobContext) {
+pub(super) async fn settle(context: &JobContext) {
     if let Err(error) = copies::settle(context).await {
         tracing::info!("the pages are verified without a new checkpoint: {error:#}");
     }
 }
 
-async fn own_files(context: &JobContext, has_checksums: bool) -> anyhow::Result<OwnFiles> {
+pub(super) async fn own_files(context: &JobContext, has_checksums: bool) -> anyhow::Result<OwnFiles> {
     let data_dir = context.settings.paths.data_dir.clone();
     let head = run_blocking(move || Ok(controldata::head(&data_dir))).await?;
     let head = head.context("the control file cannot be read")?;
     Ok(OwnFiles { system_id: head.system_id, has_checksums, redo: head.redo, timeline: head.timeline })
-}
-
-/// Returns the pages that are really damaged. An empty one is if another member has rows there that should be in the
-/// local file.
-async fn confirm(context: &JobContext, found: Findings, has_checksums: bool) -> anyhow::Result<Vec<PageId>> {
-    let (paths, known) = (&context.settings.paths, context.pages.borrow().damaged.clone());
-    let mut suspects = Vec::new();
-    if !found.invalid.is_empty() {
-        tokio::time::sleep(REREAD_DELAY).await;
-        suspects.extend(
-            damaged_now(paths, found.invalid, has_checksums).await?.into_iter().map(|(page, _)| page),
-        );
-    }
-    for pages in found.empty.chunks(PAGES_PER_QUERY) {
-        let copies = copies::find(context, own_files(context, has_checksums).await?, pages, false).await;
-        let compared = pages.iter().zip(copies);
-        suspects.extend(compared.filter(|(_, copy)| has_old_rows(copy)).map(|(page, _)| page.clone()));
-    }
-    suspects.retain(|page| !known.contains(page));
-    if suspects.is_empty() {
-        return Ok(suspects);
-    }
-    settle(context).await;
-    // The REDO location is read first, so the pages are at least that new.
-    let own = own_files(context, has_checksums).await?;
-    let left = damaged_now(paths, suspects, has_checksums).await?;
-    let (invalid, empty): (Vec<_>, Vec<_>) =
-        left.into_iter().partition(|(_, state)| *state == PageState::Invalid);
-    let mut damaged: Vec<PageId> = invalid.into_iter().map(|(page, _)| page).collect();
-    let empty: Vec<PageId> = empty.into_iter().map(|(page, _)| page).collect();
-    for pages in empty.chunks(PAGES_PER_QUERY) {
-        let compared = pages.iter().zip(copies::find(context, own, pages, true).await);
-        let lost = compared.filter(|(_, copy)| matches!(copy, PageCopy::Good(_)) && has_old_rows(copy));
-        damaged.extend(lost.map(|(page, _)| page.clone()));
-    }
-    Ok(damaged)
-}
-
-fn has_old_rows(copy: &PageCopy) -> bool {
-    match copy {
-        PageCopy::Good(content) => content.iter().any(|byte| *byte != 0),
-        PageCopy::Unsettled => true,
-        PageCopy::Missing | PageCopy::TooNew => false,
-    }
 }
 
 async fn add_damaged(context: &JobContext, mut pages: Vec<PageId>) {
@@ -430,7 +404,9 @@ async fn look_for_copies(
         found = best().await?;
     }
     let obstacle = match found {
-        Some(PageCopy::Missing) if record.failing_disk().is_none() => Some(without_copy(backups)),
+        Some(PageCopy::Missing | PageCopy::Unknown) if record.failing_disk().is_none() => {
+            Some(without_copy(backups))
+        }
         _ => obstacle_to_repair(context, &record),
     };
     context.pages.send_modify(|record| {
