@@ -82,8 +82,9 @@ impl BusyArgs {
             SqlSession::open(node.postgres, CLIENT_TIMEOUT).await?.rows("checkpoint", TIMEOUT).await?;
         }
         let start = leader.cell("select pg_current_wal_lsn()").await?;
-        let proxy = cluster.haproxy.as_ref().context("the cluster has no HAProxy")?.write;
-        let clients = (0..CLIENTS).map(|_| update_rows(proxy, u64::from(self.scale) * 100_000)).collect();
+        let servers = cluster.haproxy.as_ref().map_or_else(|| cluster.servers(), |proxy| vec![proxy.write]);
+        let clients =
+            (0..CLIENTS).map(|_| update_rows(servers.clone(), u64::from(self.scale) * 100_000)).collect();
         let is_written = format!("select pg_current_wal_lsn() - '{start}' >= {}", self.wal << 20);
         let wait = async {
             while leader.cell(&is_written).await? != "t" {
@@ -96,12 +97,12 @@ impl BusyArgs {
 }
 
 /// Updates 8 random rows with each statement. Errors are expected, because there are faults.
-async fn update_rows(server: SocketAddr, rows: u64) {
+async fn update_rows(servers: Vec<SocketAddr>, rows: u64) {
     let update = format!(
         "update pgbench_accounts set abalance = abalance + 1 \
          where aid = any (array(select 1 + floor(random() * {rows})::int from generate_series(1, 8)))"
     );
-    loop {
+    for server in servers.into_iter().cycle() {
         if let Ok(session) = SqlSession::open(server, CLIENT_TIMEOUT).await {
             while session.rows(&update, CLIENT_TIMEOUT).await.is_ok() {}
         }

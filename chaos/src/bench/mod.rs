@@ -1,5 +1,6 @@
 //! `matriarch-chaos bench`: injects the same faults into clusters of matriarch and Patroni, with the
-//! same clients. `round` runs one cluster, `table` formats the result.
+//! same clients. `uri` measures through the printed URI. With `--haproxy`, `round` runs one cluster and `table` formats
+//! the result.
 
 use clap::{Args, ValueEnum};
 
@@ -20,6 +21,7 @@ pub mod sites;
 mod slow_faults;
 pub mod table;
 mod upgrade;
+mod uri;
 
 use table::Measurements;
 
@@ -32,6 +34,10 @@ pub struct BenchArgs {
     /// The coordinators to measure.
     #[arg(long, value_enum, default_values = ["matriarch", "patroni"])]
     program: Vec<HaProgram>,
+    /// Run both on etcd and behind HAProxy, as Patroni's users do. Otherwise a generated cluster is measured through its
+    /// printed URI, beside Patroni with its fastest settings and quorum commit.
+    #[arg(long)]
+    haproxy: bool,
     /// The store of the clusters; Patroni always uses etcd.
     #[arg(long, value_enum, default_value = "etcd")]
     store: StoreSpec,
@@ -56,7 +62,7 @@ pub struct BenchArgs {
     /// Run without PgBouncer and its twenty clients, which use most of two cores.
     #[arg(long)]
     no_pgbouncer: bool,
-    /// Only these [default: all but disk-hangs and slow-faults]
+    /// Only these [default: the first four; with --haproxy all but disk-hangs and slow-faults]
     #[arg(long, value_enum, value_name = "CASE")]
     case: Vec<BenchCase>,
     /// The kind of hosts [default: namespaces, if this machine supports them]
@@ -171,6 +177,11 @@ impl BenchCase {
         })
     }
 
+    /// Its name on the command line.
+    fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
     /// The description in the table.
     #[must_use]
     pub fn description(self) -> &'static str {
@@ -218,6 +229,9 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
             upgrade::play(args, to).await?;
         }
         return Ok(());
+    }
+    if !args.haproxy {
+        return uri::play(args).await;
     }
     if args.store == StoreSpec::Embedded && args.program.contains(&HaProgram::Patroni) {
         anyhow::bail!("only matriarch has an embedded store: write --program matriarch too");

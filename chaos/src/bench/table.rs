@@ -192,19 +192,20 @@ fn cells(impact: &[ClientImpact]) -> String {
         true => "0".to_owned(),
         false => format!("{:.2}", overlap.as_secs_f64()),
     };
-    let (routed, direct) = (outages(impact, |impact| impact.outage), outages(impact, |impact| impact.direct));
+    let (routed, direct) =
+        (median_and_worst(impact, |impact| impact.outage), median_and_worst(impact, |impact| impact.direct));
     let behind: Vec<PgBouncerImpact> = impact.iter().filter_map(|impact| impact.pgbouncer).collect();
     let pgbouncer = match behind.iter().map(|behind| behind.errors).max() {
-        Some(errors) => format!("{errors} | {}", outages(&behind, |behind| behind.wait)),
+        Some(errors) => format!("{errors} | {}", median_and_worst(&behind, |behind| behind.wait)),
         None => "– | –".to_owned(),
     };
-    let any_client = outages(impact, |impact| impact.any_client);
-    let rejoin = outages(impact, |impact| impact.rejoin);
+    let any_client = median_and_worst(impact, |impact| impact.any_client);
+    let rejoin = median_and_worst(impact, |impact| impact.rejoin);
     format!(" {routed} | {direct} | {any_client} | {lost} | {overlap} | {pgbouncer} | {rejoin} |")
 }
 
 /// The median, followed by the worst value in brackets.
-fn outages<T>(impact: &[T], of: impl Fn(&T) -> Duration) -> String {
+pub(super) fn median_and_worst<T>(impact: &[T], of: impl Fn(&T) -> Duration) -> String {
     let mut outages: Vec<Duration> = impact.iter().map(of).collect();
     outages.sort_unstable();
     let median = outages.get(outages.len() / 2).copied().unwrap_or_default();

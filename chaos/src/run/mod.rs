@@ -1,7 +1,7 @@
 //! Runs a real cluster under faults: makes a schedule, executes it, records a history and reports
 //! on it.
 
-mod application;
+pub(crate) mod application;
 pub mod canary;
 mod collect;
 pub mod command;

@@ -1,16 +1,18 @@
-//! Connects with the URI that `matriarchctl database add` prints, as libpq does. tokio-postgres has other names and
-//! units for some settings, and its `connect_timeout` does not cover the login.
+//! Connects with the URI that `matriarchctl database add` prints, as libpq does. tokio-postgres has other names
+//! for some settings, and its `connect_timeout` does not cover the login.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use matriarch_api::tls::{self, ClientFiles, VerifyServer};
+use matriarch_config::client_timeout::{ClientTimeout, Route};
 use tokio_postgres::Config;
-use tokio_postgres::config::TargetSessionAttrs;
+use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use crate::cluster::spec::SUPERUSER_PASSWORD;
 use crate::cluster::sql::SqlSession;
 
 /// A printed URI.
@@ -58,6 +60,35 @@ impl PrintedUri {
         let hosts = hosts.split(',').map(str::to_owned).chain(later.map(|host| host.to_string()));
         let hosts = hosts.map(|host| format!("{login}@{host}/{database}?{settings}").parse());
         Ok(Self { hosts: hosts.collect::<Result<_, _>>()?, files })
+    }
+
+    /// Returns the same kind of URI for servers without TLS, with the login of the superuser.
+    ///
+    /// # Errors
+    /// If tokio-postgres does not know a setting.
+    pub fn without_tls(servers: &[SocketAddr]) -> anyhow::Result<Self> {
+        let hosts: Vec<String> = servers.iter().map(SocketAddr::to_string).collect();
+        let options = ClientTimeout::default_for(Route::Direct).libpq_options(Route::Direct);
+        let options: Vec<String> = options.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let (hosts, options) = (hosts.join(","), options.join("&"));
+        let uri = format!(
+            "postgresql://postgres:{SUPERUSER_PASSWORD}@{hosts}/postgres?{options}&sslmode=verify-ca"
+        );
+        let mut uri = Self::parse(&uri, None)?;
+        uri.files.verify = VerifyServer::Nothing;
+        for host in &mut uri.hosts {
+            host.ssl_mode(SslMode::Disable);
+        }
+        Ok(uri)
+    }
+
+    /// Returns the URI that `--timeout` prints for this number of seconds.
+    #[must_use]
+    pub fn with_timeout(mut self, seconds: u32) -> Self {
+        for host in &mut self.hosts {
+            host.tcp_user_timeout(Duration::from_secs(seconds.into())).keepalives_retries(seconds);
+        }
+        self
     }
 
     /// The same URI for each host alone. These accept a standby too.

@@ -373,11 +373,12 @@ impl Scratch<'_> {
         };
         self.check_real_cluster(&new, own, report).await.map_err(failed)?;
         self.copy_schema(&old).await.map_err(failed)?;
+        let data_dir = old.data_dir.clone();
+        let before = run_blocking(move || RelationFiles::list(&data_dir)).await?;
         let began = Moment::now();
         upgrade::pg_upgrade((&old, *from), &new, access, UPGRADE_WORK_TIMEOUT).await.map_err(failed)?;
         let upgraded = Moment::now();
         let packed = run_blocking(move || {
-            let before = RelationFiles::list(&old.data_dir)?;
             bundle::pack(
                 &new.data_dir,
                 &before,

@@ -39,6 +39,8 @@ const CHEAP_SURVEY: Duration = Duration::from_millis(100);
 const COST_FACTOR: u32 = 100;
 /// While the leader reads nothing new, a costly survey is repeated only this often.
 const UNCHANGED_INTERVAL: Duration = Duration::from_secs(600);
+/// A switchover does not wait for a costly survey if the last one has left nothing to read, and is this recent.
+const WARM_TIME: Duration = Duration::from_secs(120);
 
 /// A round that has left nothing to read.
 #[derive(Debug, Clone, Copy)]
@@ -133,6 +135,9 @@ impl Warmer {
                 && it.epoch == epoch
                 && Moment::now().since(it.ended_at) < UNCHANGED_INTERVAL
         });
+        if is_urgent && known.is_some_and(|it| Moment::now().since(it.ended_at) < WARM_TIME) {
+            return Ok(last);
+        }
         let Some(WorkingSet { files, turnover }) =
             self.fetch(is_urgent, known.and_then(|it| it.turnover)).await?
         else {
