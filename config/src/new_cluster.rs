@@ -430,6 +430,7 @@ mod tests {
                 cores: 8,
                 disk: 200 << 30,
                 has_statement_statistics: true,
+                has_lz4: true,
             }),
             has_pool: true,
         }

@@ -21,13 +21,14 @@ pub(crate) const DEFAULTS: &str = "matriarch.default_parameters";
 pub const NO_ARCHIVE: &str = "true # no backups are set up";
 
 /// The comment above each generated parameter.
-pub(crate) const COMMENTS: [(&str, &str); 16] = [
+pub(crate) const COMMENTS: [(&str, &str); 17] = [
     ("shared_buffers", "A quarter of the memory. The kernel's cache uses the rest."),
     ("effective_cache_size", "Three quarters of the memory. It only guides the planner."),
     ("work_mem", "For each sort or hash: another quarter, shared by two in each of 100 sessions."),
     ("maintenance_work_mem", "For VACUUM and CREATE INDEX: a sixteenth of the memory, at most 1GB."),
     ("max_wal_size", "A twentieth of the disk, at most the memory and 16GB. More means fewer checkpoints."),
     ("min_wal_size", "An eighth of that stays allocated for reuse."),
+    ("wal_compression", "A new primary writes each page that it reads into the WAL, for its hint bits."),
     ("max_parallel_workers", "One for each core."),
     ("max_parallel_workers_per_gather", "One query may use half of the cores, at most 4."),
     ("max_parallel_maintenance_workers", "The same for CREATE INDEX and VACUUM."),
@@ -51,6 +52,8 @@ pub struct HostSize {
     pub disk: u64,
     /// True if the library `pg_stat_statements` is installed. Postgres does not start if it cannot load one.
     pub has_statement_statistics: bool,
+    /// True if Postgres can compress its WAL with LZ4.
+    pub has_lz4: bool,
 }
 
 impl HostSize {
@@ -65,11 +68,14 @@ impl HostSize {
             ("maintenance_work_mem", size((memory / 16).clamp(8 * MB, GB))),
             ("max_wal_size", size(wal)),
             ("min_wal_size", size((wal / 8).max(32 * MB))),
+        ];
+        all.extend(self.has_lz4.then(|| ("wal_compression", "lz4".to_owned())));
+        all.extend([
             ("max_parallel_workers", cores.min(1024).to_string()),
             ("max_parallel_workers_per_gather", (cores / 2).min(4).to_string()),
             ("max_parallel_maintenance_workers", (cores / 2).min(4).to_string()),
             ("autovacuum_max_workers", (cores / 4).clamp(3, 8).to_string()),
-        ];
+        ]);
         if self.has_statement_statistics {
             all.push(("shared_preload_libraries", "pg_stat_statements".to_owned()));
             all.push(("pg_stat_statements.track_utility", "off".to_owned()));
@@ -154,7 +160,8 @@ impl MemberMemory {
     /// Returns the same member in a container of another size, whose defaults are generated anew.
     #[must_use]
     pub fn resized(&self, bytes: u64) -> Self {
-        let size = HostSize { memory: bytes, cores: 1, disk: 0, has_statement_statistics: false };
+        let size =
+            HostSize { memory: bytes, cores: 1, disk: 0, has_statement_statistics: false, has_lz4: false };
         let generated = size.parameters();
         let entries = generated.entries().iter().filter(|entry| is_memory_parameter(&entry.key));
         let defaults =
@@ -216,7 +223,8 @@ mod tests {
     use super::*;
 
     fn member(memory: u64) -> MemberMemory {
-        let host = HostSize { memory, cores: 2, disk: 100 * GB, has_statement_statistics: true };
+        let host =
+            HostSize { memory, cores: 2, disk: 100 * GB, has_statement_statistics: true, has_lz4: true };
         let mut tree = YamlNode::empty();
         tree.put("parameters", host.parameters());
         MemberMemory { bytes: memory, overrides: BTreeMap::new(), defaults: memory_parameters(&tree, "") }
@@ -227,8 +235,9 @@ mod tests {
         for memory in [512 * MB, GB, 23 * GB, 2048 * GB] {
             assert_eq!(member(memory).objection("n1", &json!({})), None);
             for (cores, disk) in [(1, 200 * MB), (384, 1 << 50)] {
-                for entry in
-                    (HostSize { memory, cores, disk, has_statement_statistics: true }).parameters().entries()
+                for entry in (HostSize { memory, cores, disk, has_statement_statistics: true, has_lz4: true })
+                    .parameters()
+                    .entries()
                 {
                     let (name, value) = (entry.key.as_str(), entry.node.as_text().unwrap_or_default());
                     assert_eq!(crate::postgres_parameters::refusal(name, value), None, "{name} = {value}");

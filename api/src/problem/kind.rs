@@ -112,6 +112,7 @@ pub enum Kind {
     WriteConfiguration,
     ReadPendingRestarts,
     StartWithSettings,
+    Overload,
     OverriddenSettings,
     ApplySettingsFile,
     AwaitSettingsFile,
@@ -253,6 +254,7 @@ impl Kind {
             Self::CheckParameters => Repeated("check the parameters with the installed Postgres"),
             Self::WriteConfiguration => Repeated("write the configuration files of Postgres"),
             Self::ReadPendingRestarts => Repeated("check which parameters need a restart"),
+            Self::Overload => Alarm("get an answer from Postgres"),
             Self::StartWithSettings => {
                 Lasting("start Postgres with the current settings, so it runs with those of its last start")
             }

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::BenchArgs;
-use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD};
+use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD, Spec};
 use crate::cluster::sql::SqlSession;
 use crate::cluster::{process, test_slot};
 use crate::fault::cgroup::LimitedCgroup;
@@ -42,7 +42,8 @@ pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
         device(&test_slot::home()).context("this needs a disk: name a directory with MATRIARCH_TEST_DIR")?;
     for program in &args.program {
         let parameters = json!({"shared_buffers": "512MB", "max_wal_size": "4GB"});
-        let spec = args.spec(*program).local(&json!({"postgresql": {"parameters": parameters}}));
+        let spec = if *program == HaProgram::Matriarch { Spec::generated(3) } else { args.spec(*program) };
+        let spec = spec.local(&json!({"postgresql": {"parameters": parameters}}));
         let cluster = Cluster::healthy(spec).await?;
         fill(&cluster).await?;
         if *program == HaProgram::Matriarch {

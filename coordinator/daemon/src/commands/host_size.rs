@@ -1,6 +1,7 @@
 //! Measures the host for which a configuration is written.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Context as _;
 use matriarch_config::HostSize;
@@ -53,6 +54,16 @@ pub(super) fn measure(
         memory,
         cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         disk: volume.f_blocks.saturating_mul(volume.f_frsize) / sharing.max(1),
+        has_lz4: programs.as_deref().is_some_and(has_lz4),
         has_statement_statistics: programs.is_some_and(has_library),
     })
+}
+
+/// The server checks its arguments first, and ends with 2 only when it then misses the directory.
+fn has_lz4(programs: &Path) -> bool {
+    let arguments = ["-C", "port", "-D", "/dev/null/none", "-c", "wal_compression=lz4"];
+    Command::new(programs.join("postgres"))
+        .args(arguments)
+        .output()
+        .is_ok_and(|ended| ended.status.code() == Some(2))
 }

@@ -101,11 +101,12 @@ impl Changer {
         if let Some(why) = owned::original_overwritten(&after, &own.node.scope) {
             return Err(ChangeError::Refused(why));
         }
-        let mut all = vec![(own.node.name.to_string(), trial::findings(own, view, &after).await)];
         let depends_on_host = OF_HOSTS.iter().any(|section| before.get(section) != after.get(section));
-        if depends_on_host && all.iter().all(|(_, found)| found.refusal.is_none()) {
-            all.extend(self.ask_others(own, view, &after).await);
-        }
+        let others =
+            async { if depends_on_host { self.ask_others(own, view, &after).await } else { Vec::new() } };
+        let (found, others) = tokio::join!(trial::findings(own, view, &after), others);
+        let others = if found.refusal.is_none() { others } else { Vec::new() };
+        let all: Vec<_> = [(own.node.name.to_string(), found)].into_iter().chain(others).collect();
         let refusals = by_members(&all, |found| found.refusal.as_slice());
         if !refusals.is_empty() {
             return Err(ChangeError::Refused(change::in_one_line(&refusals)));

@@ -112,7 +112,11 @@ pub(super) async fn run(
         note_stale_indexes(&server, (from, to), report).await?;
         let pause = scratch.rehearse(own, report).await? + BUFFER_TIME * used_buffers(&session).await?;
         report.pause_millis = u64::try_from(pause.as_millis()).ok();
-        match context.pgbouncers.longest_pause().await {
+        // A pool of sessions ends them in any case.
+        let pool = settings.postgres.pool.as_ref();
+        let may_wait =
+            settings.postgres.pgbouncer.is_some() || pool.is_some_and(|pool| pool.modes.has_transactions());
+        match context.pgbouncers.longest_pause().await.filter(|_| may_wait) {
             Some((limit, setting)) => ensure!(
                 pause * 3 / 2 <= limit,
                 "writes would wait about {} s, and {setting} is {} s: set it to {} or more",
@@ -120,7 +124,9 @@ pub(super) async fn run(
                 limit.as_secs(),
                 pause.as_secs() * 2 + 2
             ),
-            None => report.notes.push("Without PgBouncer, clients get errors during the upgrade".to_owned()),
+            None => report
+                .notes
+                .push("Without transaction pooling, clients get errors during the upgrade".to_owned()),
         }
     }
     jobs::upgrade::discard(&settings.paths, None).await

@@ -5,6 +5,7 @@ mod applied;
 pub(crate) mod documents;
 mod last_writes;
 mod library;
+mod overload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,6 +77,7 @@ impl Node {
             self.publisher.writes.wait_for_writes(EXIT_TIMEOUT).await;
         }
         self.note_applied_settings();
+        self.note_overload();
         self.write_member(&status, &lease);
         self.end_failsafe(self.store.watched.borrow().reachable && !lease.silent);
         self.write_record(&lease);
