@@ -34,8 +34,8 @@ pub struct BenchArgs {
     /// The coordinators to measure.
     #[arg(long, value_enum, default_values = ["matriarch", "patroni"])]
     program: Vec<HaProgram>,
-    /// Run both on etcd and behind HAProxy, as Patroni's users do. Otherwise a generated cluster is measured through its
-    /// printed URI, beside Patroni with its fastest settings and quorum commit.
+    /// Run both on etcd and behind HAProxy, as Patroni's users do. Otherwise a generated cluster is measured through
+    /// its printed URI, beside Patroni with its fastest settings and quorum commit.
     #[arg(long)]
     haproxy: bool,
     /// The store of the clusters; Patroni always uses etcd.

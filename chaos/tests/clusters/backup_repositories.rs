@@ -320,5 +320,16 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     leader.sql("create database other").await.unwrap();
     done(&cluster, &["backup", "run"]).await;
     in_latin("insert into größe values ('x')");
+    // For a moment, it has the name of the one that is wanted.
+    let swap = "alter database latin rename to third; alter database other rename to latin; alter database third rename to other";
+    leader.sql(swap).await.unwrap();
+    let swapped = moment(leader).await;
+    leader.sql(swap).await.unwrap();
+    refused(
+        &cluster,
+        &["restore", "--to", &swapped, "--table", "größe", "--database", "latin"],
+        "there was no table",
+    )
+    .await;
     done(&cluster, &["restore", "--to", "latest", "--table", "größe", "--database", "latin"]).await;
 }

@@ -377,8 +377,8 @@ impl Instance {
 }
 
 impl Instance {
-    /// True if a catch-up by pages is faster than a rewind of data of this size, in bytes. `pg_rewind` copies all WAL of
-    /// its source, which keeps about as much as this server. A catch-up reads all pages, and trusts them only with
+    /// True if a catch-up by pages is faster than a rewind of data of this size, in bytes. `pg_rewind` copies all WAL
+    /// of its source, which keeps about as much as this server. A catch-up reads all pages, and trusts them only with
     /// checksums.
     pub fn has_much_wal(&self, data_size: u64) -> bool {
         let (Some(control), Some(found)) = (&self.control, self.disk.last_result()) else { return false };

@@ -118,11 +118,12 @@ impl ServedCopy {
             Err(error) => return self.show_end(Err(error), order.earlier.is_some()),
         };
         let served = async {
-            let table = order.table.clone();
-            let replay = self.restore(order, &tool, plan).await?;
-            let (running, reached) = self.recover(replay).await?;
-            match table {
-                Some((table, database)) => self.dump_table(running, (&table, database.as_deref())).await,
+            let (running, reached) = match order.table.as_ref().and_then(|(_, database)| database.clone()) {
+                Some(database) => self.restore_database(&order, &tool, plan, database).await?,
+                None => self.recover(self.restore(&order, &tool, plan).await?).await?,
+            };
+            match &order.table {
+                Some((table, database)) => self.dump_table(running, (table, database.as_deref())).await,
                 None => self.serve(running, reached).await,
             }
         };
@@ -313,17 +314,44 @@ impl ServedCopy {
         update_state(&self.state, |state| state.copy.as_mut().map_or((), change));
     }
 
+    /// Restores and recovers one database. If that fails, it restores all: the WAL of a database that is left out can
+    /// end the recovery, and the name may have belonged to such a database at the target.
+    async fn restore_database(
+        &self,
+        order: &CopyOrder,
+        tool: &BackupTool,
+        plan: RestorePlan,
+        database: String,
+    ) -> anyhow::Result<(RunningCopy, Option<String>)> {
+        let server = self.server.address.in_database(&database);
+        let replay =
+            self.restore(order, tool, RestorePlan { database: Some(database), ..plan.clone() }).await?;
+        let alone = async {
+            let recovered = self.recover(replay).await?;
+            PostgresSession::open(&server, LONG_TIMEOUTS).await?;
+            anyhow::Ok(recovered)
+        };
+        match alone.await {
+            Ok(recovered) => return Ok(recovered),
+            Err(error) => {
+                tracing::info!("all databases are restored, because one alone has failed: {error:#}");
+            }
+        }
+        self.server.remove().await?;
+        self.server.create(&self.settings).await?;
+        self.recover(self.restore(order, tool, plan).await?).await
+    }
+
     /// Restores the files, and writes the settings of the copy. Returns the WAL that it may have to replay.
     async fn restore(
         &self,
-        order: CopyOrder,
+        order: &CopyOrder,
         tool: &BackupTool,
         mut plan: RestorePlan,
     ) -> anyhow::Result<Option<ReplayProgress>> {
-        let CopyOrder { backup, source, earlier, table, .. } = order;
-        plan.database = table.and_then(|(_, database)| database);
+        let CopyOrder { backup, source, earlier, .. } = order;
         self.publish(self.copy.clone()).await?;
-        if let Some(mut stopped) = earlier {
+        if let Some(mut stopped) = earlier.clone() {
             // The wait for the server has its own time limit.
             stopped.wait_for(Option::is_some).await.map(drop).context("the earlier copy did not stop")?;
             if !tool.reuses_files() {
@@ -351,7 +379,7 @@ impl ServedCopy {
         let progress = |percent| self.update(|copy| copy.percent = Some(percent));
         let (archived, restored) = tokio::join!(
             tool.check(),
-            self.server.restore((&self.settings, &backup, tool), &plan, source, progress)
+            self.server.restore((&self.settings, backup, tool), &plan, *source, progress)
         );
         if let Err(error) = archived {
             tracing::warn!("the newest WAL is not in the archive: {error:#}");
