@@ -24,7 +24,7 @@ CLOUD_INIT = """{datasource_list: [NoCloud], network: {config: disabled},
 
 def uninstall(members):
     for host in members:
-        host.run("dpkg -P matriarch && rm -rf /etc/matriarch /var/lib/postgresql/*")
+        host.run("dpkg -P matriarch && rm -rf /etc/matriarch /var/lib/matriarch /var/lib/postgresql/*")
 
 
 def ansible(machine, members):
