@@ -177,19 +177,29 @@ pub fn replay_time(position: Lsn, replayed: Option<Lsn>) -> u64 {
     replayed.map_or(0, |replayed| position.ahead_of(replayed) / REPLAY_BYTES_PER_SECOND)
 }
 
-/// What keeps a standby from serving at once: a full disk, a defect, a delay, and the seconds of its replay. Less is
-/// better.
+/// In a switchover, the old leader has stopped writing. A standby that still has this many bytes to replay is slow.
+const SLOW_BACKLOG: u64 = 2 << 20;
+
+/// Ranks the WAL that a standby has not replayed. Less is better.
+fn backlog(seen: &Observation, position: Lsn, replayed: Option<Lsn>) -> u64 {
+    match seen.view().failover.as_ref().is_some_and(|request| request.value.leader.is_some()) {
+        true => replayed.map_or(0, |replayed| position.ahead_of(replayed) / SLOW_BACKLOG),
+        false => replay_time(position, replayed),
+    }
+}
+
+/// What keeps a standby from serving at once: a full disk, a defect, a delay, and its [`backlog`]. Less is better.
 type Readiness = (bool, Option<Defect>, bool, u64);
 
 fn own_readiness(seen: &Observation) -> Readiness {
     let (is_delayed, time) = seen.standby().map_or((false, 0), |(running, standby)| {
-        (standby.paused || standby.delayed, replay_time(running.wal_end.at_least(), Some(standby.replayed)))
+        (standby.paused || standby.delayed, backlog(seen, running.wal_end.at_least(), Some(standby.replayed)))
     });
     (seen.storage.disk.full, seen.me.fitness.unfit().map(|unfit| unfit.defect), is_delayed, time)
 }
 
-fn readiness(answer: &PeerAnswer) -> Readiness {
-    let time = replay_time(answer.wal_at_least(), answer.replayed);
+fn readiness(seen: &Observation, answer: &PeerAnswer) -> Readiness {
+    let time = backlog(seen, answer.wal_at_least(), answer.replayed);
     (answer.limits.disk_full, fitness::defect(answer), answer.replay.delayed, time)
 }
 
@@ -209,7 +219,7 @@ pub fn candidate_in_wanted_site(seen: &Observation, view: &ClusterView) -> Optio
             && candidate::answer(seen, name).is_some_and(|answer| {
                 answer.timeline == Some(own.timeline)
                     && has_wal(answer)
-                    && readiness(answer) <= own_readiness(seen)
+                    && readiness(seen, answer) <= own_readiness(seen)
             })
     };
     let member = view.members.keys().find(is_as_good)?.clone();
@@ -254,7 +264,7 @@ pub fn better_candidate(seen: &Observation, view: &ClusterView) -> Option<Obstac
         if theirs > own {
             return Some(Obstacle::Behind { member: name.clone(), bytes: theirs.ahead_of(own) });
         }
-        let time = readiness(answer);
+        let time = readiness(seen, answer);
         // Such a member waits for an operator, so nothing speaks for it but its WAL.
         if fitness::defect(answer).is_some_and(Defect::needs_operator)
             && answer.limits.unfit.as_ref() != seen.me.fitness.unfit()
@@ -348,7 +358,7 @@ pub fn successors<'a>(
             fitness::defect(answer),
             answer.replay.delayed,
             lacks_slots,
-            replay_time(end, answer.replayed),
+            backlog(seen, end, answer.replayed),
             !site::is_wanted(seen, view, name),
             -answer.tags.failover_priority(),
             missing,
