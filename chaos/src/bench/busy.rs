@@ -41,8 +41,8 @@ pub struct BusyArgs {
     /// The value of max_wal_size.
     #[arg(long, default_value = "8GB", requires = "busy")]
     max_wal_size: String,
-    /// Megabytes of WAL between the last checkpoint and each fault.
-    #[arg(long, default_value_t = 1000, requires = "busy")]
+    /// Megabytes of compressed WAL between the last checkpoint and each fault.
+    #[arg(long, default_value_t = 50, requires = "busy")]
     wal: u64,
 }
 
@@ -51,6 +51,8 @@ impl BusyArgs {
     pub fn settings(&self) -> Value {
         json!({"postgresql": {"parameters": {
             "shared_buffers": self.shared_buffers, "max_wal_size": self.max_wal_size, "checkpoint_timeout": "15min",
+            // Generated files have it. The same WAL must mean the same work for both programs.
+            "wal_compression": "lz4",
         }}})
     }
 
