@@ -214,7 +214,7 @@ async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
     let cluster = &Cluster::healthy(damage::spec()).await.unwrap();
     let mut cells = Cell::all(1);
     fastrand::Rng::with_seed(1).shuffle(&mut cells);
-    // Only a scan finds an empty page, and the statements of a large member do not wait for it.
+    // Only a scan finds an empty page, and a large member makes way for others meanwhile.
     cells.retain(|(cell, _)| {
         cell.kind != FileKind::Heap || (cell.harm, cell.role) == (Harm::ZeroedBlock, Role::Leader)
     });
@@ -227,4 +227,24 @@ async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
             .explain(damage::play(cluster, cell, seed).await)
             .unwrap_or_else(|error| panic!("{cell}: {error:#}"));
     }
+    an_empty_page_is_not_served_after_all_hosts_have_crashed(cluster).await;
+}
+
+/// No member is left that could take the clients of the others.
+async fn an_empty_page_is_not_served_after_all_hosts_have_crashed(cluster: &Cluster) {
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    leader.sql("create table late as select generate_series(1, 5000) as id").await.unwrap();
+    let file = leader.cell("select pg_relation_filepath('late')").await.unwrap();
+    leader.sql("vacuum freeze late").await.unwrap();
+    flush(cluster, &standbys).await;
+    cluster.nodes.iter().for_each(ClusterNode::kill);
+    let table = OpenOptions::new().write(true).open(leader.data().join(file)).unwrap();
+    table.write_all_at(&[0; 8192], 2 * 8192).unwrap();
+    cluster.nodes.iter().for_each(|node| node.start().unwrap());
+    let count = async |node: &ClusterNode| {
+        let answer = async || node.cell("select count(*) from late").await.map(Some);
+        until(TIMEOUT * 3, "an answer", answer).await
+    };
+    let counts = futures::future::try_join_all(cluster.nodes.iter().map(count)).await;
+    assert_eq!(cluster.explain(counts).unwrap(), ["5000"; 3], "{}", cluster.report());
 }

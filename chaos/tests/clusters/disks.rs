@@ -96,7 +96,9 @@ async fn a_dead_standby_does_not_fill_the_other_disks() {
             cluster.explain(within_budget.await).unwrap();
         }
     }
-    assert_ne!(leader.cell(&slot).await.unwrap(), before);
+    // The slot is dropped, and made again in a later cycle.
+    let has_moved = async || Ok((leader.cell(&slot).await? != before).then_some(()));
+    cluster.explain(until(LONG, "the slot at a later position", has_moved).await).unwrap();
     for node in survivors {
         assert!(node.log().contains("its WAL is filling the disk"), "{}", node.log());
     }

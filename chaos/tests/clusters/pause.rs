@@ -124,6 +124,8 @@ async fn in_pause_a_restart_starts_a_crashed_primary() {
         "{}",
         cluster.report()
     );
+    let obstacle = leader.log().lines().rfind(|line| line.contains("because")).map(str::to_owned);
+    assert!(!leader.data().join("standby.signal").exists(), "it was started as a standby: {obstacle:?}");
     // It starts once more, to let clients in.
     cluster.wait_answer(leader, "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
     assert_eq!(cluster.wait_leader(&[], TIMEOUT).await.unwrap().name, leader.name);

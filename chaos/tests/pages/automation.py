@@ -11,7 +11,7 @@ import shutil
 import subprocess
 
 import hosts
-from book import Page, play
+from book import Page
 from steps import healthy, sql, trust
 
 PAGE = Page("operate/automation.md")
@@ -53,8 +53,11 @@ def cloud_init(machine, members):
     package = {"url": f"file://{PACKAGE}", "sha256": hashlib.sha256(pathlib.Path(hosts.PACKAGE).read_bytes()).hexdigest()}
     passwords = {name: secrets.token_hex() + "#$%&:{" for name in ["superuser", "replication", "restapi", "raft"]}
     for old, new in [([], members[:3]), (members[:3], members[3:])]:
-        addresses = {host.name: host.address for host in old + new}
+        addresses = {host.name: host.address for host in members[:3]}
         variables = {"members": addresses, "package": package, "passwords": passwords}
+        if old:
+            invitation = old[0].run("matriarchctl member add n4 10.0.0.4")
+            variables["joins"] = {"n4": " ".join(invitation.split("matriarch join ")[1].split()[:2])}
         (module / "terraform.tfvars.json").write_text(json.dumps(variables))
         apply = "tofu apply -auto-approve >/dev/null && tofu output -json user_data"
         user_data = json.loads(subprocess.check_output(apply, shell=True, cwd=module, timeout=hosts.TIMEOUT))
@@ -64,9 +67,10 @@ def cloud_init(machine, members):
             host.write("/etc/cloud/cloud.cfg.d/test.cfg", CLOUD_INIT)
             host.run(f"cloud-init schema -c {SEED}/user-data; cloud-init init; cloud-init modules")
             host.run("test -f /etc/matriarch/matriarch.yml")
-        if old:
-            play(old[0], PAGE.block("store add"))
         healthy(old + new)
+        hosts.until("new passwords", lambda: "change of the passwords done" in members[0].run("matriarchctl operation"))
+    login = f"PGPASSWORD='{passwords['superuser']}' psql -h 10.0.0.1 -U postgres -c select"
+    assert "authentication failed" in members[3].run(f"! {login}")
 
 
 def run(machine):

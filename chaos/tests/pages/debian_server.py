@@ -51,6 +51,10 @@ def run(machine):
     starts = [f"dpkg-reconfigure -f noninteractive postgresql-{MAJOR}", "systemctl restart postgresql"]
     for start in [*starts, f"systemctl restart postgresql@{MAJOR}-main", f"pg_ctlcluster {MAJOR} main start"]:
         n1.run(f"{start} || true; test ! -e {data}/postmaster.pid")
+    # The purge of the package runs this script. It would delete the data, even those of a later major version.
+    purge = f"DPKG_MAINTSCRIPT_PACKAGE=postgresql-{MAJOR} /var/lib/dpkg/info/postgresql-{MAJOR}.postrm purge"
+    n1.run(f"DEBIAN_FRONTEND=noninteractive {purge}; test -e {data}/PG_VERSION")
+    assert "is kept" in n1.run(f"! pg_dropcluster --stop {MAJOR} main")
     add_pgdg_unit(machine, n1, data)
     n1.run(f"if systemctl start postgresql-{MAJOR}; then false; fi")
     until("the refusal", lambda: f"matriarch manages {data}" in n1.run("journalctl -o cat"))

@@ -181,6 +181,7 @@ class Machine:
         drop_in = "usr/lib/systemd/system/postgresql@.service.d/matriarch.conf"
         files[drop_in] = clone / "packaging/debian/postgresql-service.conf"
         files["usr/share/matriarch/postinst"] = clone / "packaging/debian/postinst"
+        files["usr/share/matriarch/pg_dropcluster"] = clone / "packaging/debian/pg_dropcluster"
         if PACKAGE:
             files = {"usr/src/matriarch.deb": PACKAGE, "usr/bin/matriarch-chaos": built / "matriarch-chaos"}
         for path, source in files.items():

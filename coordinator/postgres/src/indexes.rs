@@ -14,6 +14,8 @@ const DEFAULT: u32 = 100;
 /// The recorded version of a collation while its indexes are rebuilt. No library has it, so a member with the former
 /// one is unfit too, and a later rebuild finds these indexes with either.
 const MIXED: &str = "mixed";
+/// The locales whose order does not depend on glibc.
+const BYTE_ORDER: &str = "^(C|POSIX)([.]|$)";
 
 /// The collations inside the keys of an index that are rows or ranges, or arrays and domains of them. `indcollation` is
 /// 0 for those.
@@ -68,6 +70,8 @@ struct ChangedCollation {
     cause: String,
     /// The statement that records the present version.
     refresh: String,
+    /// The statement that records that the indexes have no single version.
+    mark_as_mixed: String,
 }
 
 /// An index to rebuild.
@@ -81,30 +85,45 @@ struct StaleIndex {
 
 impl Staleness {
     async fn collations(self, session: &PostgresSession) -> Result<Vec<ChangedCollation>, QueryError> {
-        // Before Postgres 15, the version of the default collation is not recorded.
+        let recorded = format!(
+            "collprovider, collversion, pg_collation_actual_version(oid), format('COLLATION %s REFRESH', oid::regcollation),
+            format('pg_collation SET collversion = %L WHERE oid = %s', '{MIXED}', oid)"
+        );
         let default = match session.version() >= 150_000 {
             true => format!(
-                "UNION ALL SELECT {DEFAULT}, 'default collation', datlocprovider, datcollversion,
-                    pg_database_collation_actual_version(oid), format('DATABASE %I REFRESH COLLATION', datname)
+                "SELECT {DEFAULT}, 'default collation', datlocprovider, datcollversion,
+                    pg_database_collation_actual_version(oid), format('DATABASE %I REFRESH COLLATION', datname),
+                    format('pg_database SET datcollversion = %L WHERE oid = %s', '{MIXED}', oid)
                 FROM pg_database WHERE datname = current_database() AND datcollversion IS NOT NULL"
             ),
-            false => String::new(),
+            // Its version is not recorded. But `initdb` has recorded that of glibc with each collation that it found.
+            false => format!(
+                "(SELECT {DEFAULT}, 'default collation', {recorded} FROM pg_collation
+                WHERE oid < 16384 AND collprovider = 'c' AND collversion IS NOT NULL AND collcollate !~ '{BYTE_ORDER}'
+                    AND current_setting('lc_collate') !~ '{BYTE_ORDER}' ORDER BY oid LIMIT 1)"
+            ),
         };
         let sql = format!(
             "SELECT oid, format('the %s has version %s, and the indexes were built with %s', name, actual,
                     replace(recorded, '{MIXED}', 'several versions')),
-                'ALTER ' || target || ' VERSION'
-            FROM (SELECT oid, 'collation ' || oid::regcollation, collprovider, collversion,
-                    pg_collation_actual_version(oid), format('COLLATION %s REFRESH', oid::regcollation)
+                'ALTER ' || target || ' VERSION', 'UPDATE ' || mark
+            FROM (SELECT oid, 'collation ' || oid::regcollation, {recorded}
                 FROM pg_collation WHERE collversion IS NOT NULL AND oid IN (
                     SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND deptype = 'n'
                     UNION SELECT unnest(indcollation::oid[]) FROM pg_index)
-                {default} OFFSET 0) AS used (oid, name, provider, recorded, actual, target)
+                UNION ALL {default} OFFSET 0) AS used (oid, name, provider, recorded, actual, target, mark)
             WHERE recorded IS DISTINCT FROM actual OR (provider = 'i' AND {}) ORDER BY 1",
             self.has_new_icu
         );
         let found = rows(session, &sql).await?.into_iter();
-        Ok(found.map(|[oid, cause, refresh]| ChangedCollation { oid, cause, refresh }).collect())
+        Ok(found
+            .map(|[oid, cause, refresh, mark_as_mixed]| ChangedCollation {
+                oid,
+                cause,
+                refresh,
+                mark_as_mixed,
+            })
+            .collect())
     }
 
     /// Returns the indexes that use one of these collations, or that the upgrade concerns. Constraints come first.
@@ -172,19 +191,6 @@ impl Staleness {
             );
         }
         Ok(all)
-    }
-}
-
-impl ChangedCollation {
-    /// Records that the indexes have no single version.
-    async fn mark_as_mixed(&self, session: &PostgresSession) -> Result<(), QueryError> {
-        let sql = match self.oid == DEFAULT.to_string() {
-            true => format!(
-                "UPDATE pg_database SET datcollversion = '{MIXED}' WHERE datname = current_database()"
-            ),
-            false => format!("UPDATE pg_collation SET collversion = '{MIXED}' WHERE oid = {}", self.oid),
-        };
-        session.simple(&sql).await.map(drop)
     }
 }
 
@@ -265,7 +271,7 @@ impl Rebuild {
         let collations = self.stale.collations(&session).await?;
         if pass == Pass::Mark {
             for collation in &collations {
-                collation.mark_as_mixed(&session).await?;
+                session.simple(&collation.mark_as_mixed).await?;
             }
             return Ok(());
         }

@@ -20,6 +20,9 @@ use crate::tablespaces;
 const PAGES_PER_READ: usize = 128;
 /// The alignment that `O_DIRECT` needs, in bytes.
 const ALIGNMENT: usize = 4096;
+/// A crash can lose writes that are this much older than the last write of the control file, in seconds. Those since
+/// the last checkpoint are in the WAL, so this is the time that a disk may keep a write in a volatile cache.
+const LOST_WRITE_AGE: u64 = 3600;
 
 /// A page of a table or an index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -158,14 +161,16 @@ pub struct Scanner {
     pub next: Option<PageId>,
     /// The rest of the directory of that page, last file first.
     files: Vec<DataFile>,
+    /// It leaves out the files that have not changed since then, in seconds since 1970.
+    changed_since: u64,
     buffer: Vec<u8>,
     cross_check: CrossCheck,
 }
 
 impl Scanner {
     /// Begins at this page. The default one is before the first.
-    pub fn new(next: PageId, cross_check: CrossCheck) -> Self {
-        Self { next: Some(next), files: Vec::new(), buffer: Vec::new(), cross_check }
+    pub fn new(next: PageId, changed_since: u64, cross_check: CrossCheck) -> Self {
+        Self { next: Some(next), files: Vec::new(), changed_since, buffer: Vec::new(), cross_check }
     }
 
     /// Reads about a megabyte. Blocking.
@@ -220,7 +225,7 @@ impl Scanner {
         if self.files.is_empty() {
             let own = last.rsplit_once('/').map_or("", |(directory, _)| directory);
             for directory in directories(data_dir)?.iter().filter(|directory| directory.as_str() >= own) {
-                self.files = relation_files(data_dir, directory)?;
+                self.files = changed_files(data_dir, directory, self.changed_since)?;
                 self.files.retain(|file| directory != own || file.path.as_str() > last);
                 self.files.reverse();
                 if !self.files.is_empty() {
@@ -252,11 +257,28 @@ pub(crate) fn relation_files(data_dir: &Path, directory: &str) -> io::Result<Vec
     Ok(files)
 }
 
-/// True if the server was shut down cleanly, and no file that a scan reads has changed since. Blocking.
-///
-/// # Errors
-/// If a file cannot be examined.
-pub fn is_as_shut_down(data_dir: &Path) -> io::Result<bool> {
+/// A file that cannot be examined counts as changed.
+fn changed_files(data_dir: &Path, directory: &str, since: u64) -> io::Result<Vec<DataFile>> {
+    let mut files = relation_files(data_dir, directory)?;
+    if since > 0 {
+        files.retain(|file| changed_at(&data_dir.join(&file.path)).is_none_or(|at| at >= since));
+    }
+    Ok(files)
+}
+
+fn changed_at(file: &Path) -> Option<u64> {
+    file.metadata().ok()?.ctime().try_into().ok()
+}
+
+/// Returns the time from which a write may be lost, or another program may have changed a file, in seconds since 1970.
+/// `None` if the files are as a clean shutdown has left them. Blocking.
+pub fn disturbed_since(data_dir: &Path) -> Option<u64> {
+    let last_write = changed_at(&data_dir.join("global/pg_control")).unwrap_or_default();
+    (!is_as_shut_down(data_dir).unwrap_or(false)).then(|| last_write.saturating_sub(LOST_WRITE_AGE))
+}
+
+/// True if the server was shut down cleanly, and no file that a scan reads has changed since.
+fn is_as_shut_down(data_dir: &Path) -> io::Result<bool> {
     let changed = |file: &str| data_dir.join(file).metadata().map(|it| (it.ctime(), it.ctime_nsec()));
     let state = controldata::head(data_dir).map(|head| head.state);
     if !matches!(state, Some(DbState::ShutDown | DbState::ShutDownInRecovery)) {
@@ -274,10 +296,13 @@ pub fn is_as_shut_down(data_dir: &Path) -> io::Result<bool> {
 }
 
 /// Returns the bytes that a scan reads. Blocking.
-pub fn total_size(data_dir: &Path) -> io::Result<u64> {
+pub fn total_size(data_dir: &Path, changed_since: u64) -> io::Result<u64> {
     let mut total = 0;
     for directory in directories(data_dir)? {
-        total += relation_files(data_dir, &directory)?.iter().filter_map(|file| file.size).sum::<u64>();
+        total += changed_files(data_dir, &directory, changed_since)?
+            .iter()
+            .filter_map(|file| file.size)
+            .sum::<u64>();
     }
     Ok(total)
 }

@@ -25,6 +25,6 @@ pub struct LeasePage {
     pub has_met_bad_page: AtomicU32,
     /// The same for an error that a missing or short file can cause.
     pub has_met_odd_file: AtomicU32,
-    /// 1 if a session that would have to wait is ended, because the files of this standby are damaged or unverified.
+    /// 1 if a session that would have to wait is ended, because the files of this server are damaged or unverified.
     pub is_distrusted: AtomicU32,
 }

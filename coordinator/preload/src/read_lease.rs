@@ -18,7 +18,7 @@ const WAIT_LIMIT: u64 = 60_000_000_000;
 
 const CUT_OFF: &CStr = c"terminating connection because this server is cut off from its cluster, and may no longer be the primary";
 const DISTRUSTED: &CStr =
-    c"terminating connection because the files of this standby are damaged, or not yet verified";
+    c"terminating connection because the files of this server are damaged, or not yet verified: see matriarchctl list";
 const NO_DAEMON: &CStr =
     c"terminating connection because matriarch has not confirmed for 60 s that this server is the primary";
 

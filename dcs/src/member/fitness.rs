@@ -41,7 +41,9 @@ impl Defect {
     #[must_use]
     pub const fn way_out(self) -> &'static str {
         match self {
-            Self::Unverified => "wait until it has read them all",
+            Self::Unverified => {
+                "wait until it has read them all; to serve unverified rows instead, set matriarch.verify_interval to 0"
+            }
             Self::DamagedPage => {
                 "check its disk; with matriarch.catch_up, the pages are replaced automatically"
             }

@@ -5,6 +5,8 @@
 use alloc::string::ToString;
 use core::time::Duration;
 
+use matriarch_dcs::Moment;
+
 use crate::decision::Decision;
 use crate::election::candidacy::Candidacy;
 use crate::election::checks::try_to_lead;
@@ -22,6 +24,8 @@ use crate::{replica, system_id};
 
 /// Minimum time before a start request in pause is answered with "still starting".
 const MIN_START_TIME: Duration = Duration::from_secs(60);
+/// How long a former primary waits for an obstacle that can pass. A start as a standby cannot be taken back.
+const OBSTACLE_TIME: Duration = Duration::from_secs(10);
 
 /// Handles a restart request for a server that was stopped in pause. Returns `None` in all other
 /// cases.
@@ -70,7 +74,7 @@ pub fn decide(seen: &Observation, memory: &Memory, id: u64, timeout: Option<Dura
             Decision::wait(seen, memory, Reason::StartingHere)
         }
         LeaderKeyState::StaleOwnKey => stale_key::adopt(seen, memory),
-        LeaderKeyState::Free => without_leader(seen, memory, control),
+        LeaderKeyState::Free => without_leader(seen, memory, control, since + OBSTACLE_TIME),
         _ => return None,
     };
     decision.memory.intent = Some(StopIntent::RestartInPause { request: id, since });
@@ -93,8 +97,13 @@ fn as_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decis
 }
 
 /// There is no leader. A former primary takes the lease. It waits while another member may take
-/// writes, and starts as a standby if it must not lead.
-fn without_leader(seen: &Observation, memory: Memory, control: &ControlData) -> Decision {
+/// writes, and until `patient_until` for a slow member or program. It starts as a standby if it must not lead.
+fn without_leader(
+    seen: &Observation,
+    memory: Memory,
+    control: &ControlData,
+    patient_until: Moment,
+) -> Decision {
     if system_id::mismatch(&seen.view(), control).is_some() || !was_primary(control) {
         return as_standby(seen, memory);
     }
@@ -103,7 +112,10 @@ fn without_leader(seen: &Observation, memory: Memory, control: &ControlData) -> 
             Reason::NotEligible(Obstacle::PrimaryAlive(_) | Obstacle::OutsideFailsafe) => {
                 objection.wait(seen, memory)
             }
-            Reason::NotEligible(_) => as_standby(seen, memory),
+            Reason::NotEligible(
+                Obstacle::UnsafeToLead(_) | Obstacle::OldCopy { .. } | Obstacle::PrimarySilent(_),
+            ) if seen.now < patient_until => objection.wait(seen, memory).wake_by(patient_until),
+            Reason::NotEligible(_) => Decision { because: objection.because, ..as_standby(seen, memory) },
             _ => objection.wait(seen, memory),
         }
     })

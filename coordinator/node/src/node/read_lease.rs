@@ -40,6 +40,7 @@ impl Node {
             && !seen.is_primary()
             && (unfit.is_some_and(|it| it.defect == Defect::LostData)
                 || (self.postgres.pages.is_unverified() && seen.view().handicap(unfit).is_some()));
+        let is_distrusted = is_distrusted || self.postgres.pages.refuses_statements();
         let is_held = is_distrusted || self.postgres.pages.holds_statements();
         reads.set_terms(Terms {
             is_needed,

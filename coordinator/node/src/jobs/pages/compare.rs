@@ -15,7 +15,7 @@ use super::poll::{
     LostData, {self},
 };
 use super::suspect::Suspect;
-use super::{ScanReason, search, update};
+use super::{search, update};
 use crate::jobs::JobContext;
 
 /// How long the search waits for the restart point of a standby. Its commit log is written first.
@@ -136,13 +136,7 @@ pub(super) async fn run(context: &JobContext, comparison: Option<&mut Comparison
                 took.as_millis()
             );
             let may_scan = !context.settings.postgres.matriarch.verify_interval.is_zero();
-            let is_doubtful = std::mem::take(&mut record.was_disturbed) && may_scan;
-            record.is_unverified |= is_doubtful && !is_small;
-            if is_small || is_doubtful {
-                record.scan_from_start(ScanReason::Start);
-            } else if record.scan.is_none() {
-                record.scan_from_start(ScanReason::Schedule);
-            }
+            record.scan_after_boot(is_small, may_scan);
         }
         record.comparison.finish(took, record.lost.is_some());
     });

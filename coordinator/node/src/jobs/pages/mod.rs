@@ -8,6 +8,7 @@ mod confirm;
 pub(super) mod copies;
 pub mod peers;
 mod poll;
+mod record;
 pub(super) mod repair;
 mod round;
 mod schedule;
@@ -22,16 +23,15 @@ use matriarch_api::command::verify::PageVerification;
 use matriarch_api::wall_clock::unix_time;
 use matriarch_dcs::{Defect, Moment, Unfit};
 use matriarch_member::service::ServiceName;
-use matriarch_postgres::contradictions::Contradiction;
 use matriarch_postgres::page_scan::{
     PageId, {self},
 };
 use matriarch_postgres::{Paths, files, run_blocking};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::poll::LostData;
+use self::record::{MAX_DAMAGED, Scan};
+pub use self::record::{PageRecord, ScanReason};
 pub use self::schedule::Situation;
 use self::schedule::{ComparisonSchedule, Gate};
 use crate::jobs::JobContext;
@@ -41,30 +41,7 @@ use crate::lease::reads::MetErrors;
 const FILE: &str = ".pages";
 /// Time between two rounds while no scan runs.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// With more damaged pages than this, a member needs a new disk.
-const MAX_DAMAGED: usize = 1000;
-/// So does a member that was repaired this often within [`REPAIR_MEMORY`].
-const MAX_REPAIRS: usize = 3;
-/// How long a repair counts, in seconds.
-const REPAIR_MEMORY: u64 = 30 * 24 * 3600;
-/// How long statements wait after silent damage was found. By then a leader has handed over, and a standby has stopped.
-const HOLD_TIME: Duration = Duration::from_secs(10);
 const UNVERIFIED: &str = "its pages have not been verified since its crash";
-
-/// Why a scan runs, from the least to the most urgent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ScanReason {
-    /// `matriarch.verify_interval` has passed. It reads slowly.
-    Schedule,
-    /// The data directory is a new copy.
-    NewCopy,
-    /// The server was down without this daemon. Statements wait for it.
-    Start,
-    /// Postgres has counted a checksum failure, or the scan has found damage.
-    ChecksumFailure,
-    /// `matriarchctl verify`.
-    Operator,
-}
 
 /// Whether the local server runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,172 +52,6 @@ pub enum ServerState {
     Down,
     /// It is down in a pause, so a person may repair or replace its files.
     LeftToOperator,
-}
-
-/// A scan in progress. It goes on after a restart.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Scan {
-    reason: ScanReason,
-    /// When it began, in seconds since 1970.
-    began: u64,
-    next: PageId,
-    /// The bytes that it has read.
-    done: u64,
-    /// The bytes to read. `None` before its first round.
-    total: Option<u64>,
-}
-
-/// What is known about the pages of this member. Times are in seconds since 1970.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PageRecord {
-    scan: Option<Scan>,
-    /// When the last scan ended, and the bytes that it has read.
-    verified: Option<(u64, u64)>,
-    /// True from a crash of a large member until a scan has ended.
-    is_unverified: bool,
-    /// The checksum failures before this time have been looked for, or were repaired.
-    explained_until: u64,
-    /// The damaged pages, sorted.
-    pub damaged: Vec<PageId>,
-    /// Names the tables of the pages that the last scan has found. It stays after their repair.
-    found: Option<String>,
-    /// The files that lack what other members have.
-    lost: Option<LostData>,
-    /// Names the last of these files, even after their repair, until `matriarchctl verify` has said so.
-    unreported: Option<String>,
-    /// Names files that no longer differ, until a scan has ended. Replay fills a short file with empty pages.
-    rechecked: Option<String>,
-    /// The pages that do not fit the other files of this member, until a checkpoint has shown if that lasts.
-    doubts: Vec<Contradiction>,
-    /// Names the rows that are lost according to those pages. Later writes can erase the proof, so it stays until
-    /// `matriarchctl verify` finds none.
-    shared_damage: Option<String>,
-    /// When pages or files were replaced.
-    repairs: Vec<u64>,
-    /// True if this daemon has found the files otherwise than a clean shutdown leaves them.
-    #[serde(skip)]
-    was_disturbed: bool,
-    #[serde(skip)]
-    comparison: ComparisonSchedule,
-    /// How many rounds in a row have left the scan where it was.
-    #[serde(skip)]
-    retries: u32,
-    /// Until when statements wait, because they could read wrong rows.
-    #[serde(skip)]
-    hold_until: Moment,
-    /// True if Postgres has met a bad page, and no scan has begun since.
-    #[serde(skip)]
-    has_met_bad_page: bool,
-    /// Names the database of a checksum failure that no scan has explained yet.
-    #[serde(skip)]
-    suspicion: Option<String>,
-    /// True if another member has a good copy of a damaged page.
-    #[serde(skip)]
-    has_copy: bool,
-    /// When the other members are asked for copies again.
-    #[serde(skip)]
-    search_at: Moment,
-    /// The earliest time at which a checksum failure begins another scan.
-    #[serde(skip)]
-    rescan_at: Moment,
-    /// Why the damaged pages stay.
-    #[serde(skip)]
-    obstacle: Option<String>,
-    /// What a scan cannot find here.
-    #[serde(skip)]
-    limit: Option<&'static str>,
-    /// Why the last round has failed.
-    #[serde(skip)]
-    error: Option<String>,
-}
-
-impl PageRecord {
-    /// Begins a comparison and a scan.
-    fn begin_scan(&mut self, reason: ScanReason) {
-        self.comparison.request();
-        self.shared_damage.take_if(|_| reason == ScanReason::Operator);
-        self.scan_from_start(reason);
-    }
-
-    /// Begins a scan from the start, at least as urgent as the running one.
-    fn scan_from_start(&mut self, reason: ScanReason) {
-        self.has_met_bad_page &= reason < ScanReason::ChecksumFailure;
-        let reason = self.scan.as_ref().map_or(reason, |scan| scan.reason.max(reason));
-        self.scan = Some(Scan { reason, began: unix_time(), next: PageId::default(), done: 0, total: None });
-        if self.damaged.is_empty() {
-            self.found = None;
-        }
-    }
-
-    fn hold_statements(&mut self) {
-        self.hold_until = Moment::now() + HOLD_TIME;
-    }
-
-    /// Notes the result of a comparison. Returns true if it is another one than before.
-    fn note_lost_data(&mut self, lost: Option<LostData>) -> bool {
-        if let (Some(lost), None) = (&lost, &self.lost) {
-            self.unreported = Some(lost.sentence.clone());
-            self.hold_statements();
-        }
-        if let (None, Some(before)) = (&lost, &self.lost) {
-            (self.rechecked, self.unreported) = (Some(before.sentence.clone()), None);
-            self.scan_from_start(ScanReason::ChecksumFailure);
-        }
-        std::mem::replace(&mut self.lost, lost) != self.lost
-    }
-
-    /// True if its files lack what another member has.
-    pub fn has_lost_data(&self) -> bool {
-        self.lost.is_some()
-    }
-
-    /// True if no majority has confirmed that. Both versions must then be kept.
-    fn is_in_dispute(&self) -> bool {
-        self.lost.as_ref().is_some_and(|lost| !lost.is_proven)
-    }
-
-    /// Checks that a repair may replace the files.
-    ///
-    /// # Errors
-    /// If they are in dispute.
-    pub fn check_undisputed(&self) -> anyhow::Result<()> {
-        anyhow::ensure!(
-            !self.is_in_dispute(),
-            "its files differ from those of another member, and no majority says which are right"
-        );
-        Ok(())
-    }
-
-    /// Says why this member is left to a person.
-    fn failing_disk(&self) -> Option<String> {
-        let recent = self.repairs.iter().filter(|at| **at + REPAIR_MEMORY > unix_time()).count();
-        if self.damaged.len() >= MAX_DAMAGED {
-            Some(format!("it has {MAX_DAMAGED} damaged pages or more"))
-        } else if recent >= MAX_REPAIRS {
-            Some(format!("its pages were repaired {recent} times within 30 days"))
-        } else {
-            None
-        }
-    }
-
-    /// Names the damage that the last scan has found.
-    pub fn found(&self) -> &str {
-        self.found.as_deref().unwrap_or_default()
-    }
-
-    /// Notes that these pages were replaced.
-    pub fn note_repair(&mut self, pages: &[PageId]) {
-        self.damaged.retain(|page| !pages.contains(page));
-        self.repairs.retain(|at| *at + REPAIR_MEMORY > unix_time());
-        self.repairs.push(unix_time());
-        (self.explained_until, self.suspicion) = (unix_time() + 1, None);
-    }
-
-    /// Makes the next round look for copies again.
-    pub fn forget_copies(&mut self) {
-        (self.has_copy, self.search_at) = (false, Moment::default());
-    }
 }
 
 /// The record, shared by the main loop, the rounds and the repair.
@@ -281,8 +92,8 @@ impl PageVerifier {
     pub fn new(paths: &Paths) -> Self {
         let saved =
             std::fs::read(paths.beside(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        let was_disturbed = !page_scan::is_as_shut_down(&paths.data_dir).unwrap_or(false);
-        let (record, changes) = watch::channel(PageRecord { was_disturbed, ..saved.unwrap_or_default() });
+        let disturbed_since = page_scan::disturbed_since(&paths.data_dir);
+        let (record, changes) = watch::channel(PageRecord { disturbed_since, ..saved.unwrap_or_default() });
         Self {
             record,
             changes,
@@ -338,6 +149,7 @@ impl PageVerifier {
                 is_worth_waiting && record.scan.as_ref().is_some_and(|scan| scan.reason == ScanReason::Start);
             self.is_gate_closed =
                 self.gate.is_closed(&record.comparison, is_scanning && record.error.is_none());
+            record.has_served |= record.comparison.is_after_boot && self.gate.has_served();
             false
         });
     }
@@ -352,13 +164,16 @@ impl PageVerifier {
         self.record.borrow().is_unverified
     }
 
-    /// True while a statement could read wrong rows, and that will end soon.
+    /// True if statements have waited too long for the scan. Their sessions are then ended, with the reason.
+    pub fn refuses_statements(&self) -> bool {
+        self.record.borrow().is_scan_holding() && !self.gate.is_early()
+    }
+
+    /// True while a statement could read wrong rows, and that will end by itself.
     pub fn holds_statements(&self) -> bool {
         let record = self.record.borrow();
         let is_damaged = record.has_lost_data() || !record.damaged.is_empty();
-        // If all hosts have crashed, no member can take the clients of this one.
-        let is_scanning = record.is_unverified && record.error.is_none() && self.gate.is_early();
-        self.is_gate_closed || is_scanning || (is_damaged && Moment::now() < record.hold_until)
+        self.is_gate_closed || record.is_scan_holding() || (is_damaged && Moment::now() < record.hold_until)
     }
 
     /// Returns true if the next round should begin. Without a session it needs another member.

@@ -34,11 +34,10 @@ const ROUND_TIME: Duration = Duration::from_secs(10);
 const SLOW_RATE: u64 = 8 << 20;
 /// The first and the longest pause before pages are read again that no other member could judge.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+/// Statements wait for a scan until it has stood still for so many rounds, which take 16 s.
+const AWAITED_RETRIES: u32 = 6;
 /// Pause between two searches for copies. Each can cost a checkpoint.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
-/// After a scan that has not found the cause of a checksum failure, the next one waits this many times as long as it
-/// took.
-const RESCAN_FACTOR: u64 = 4;
 /// How many files the sentence about the damage names.
 const NAMED_FILES: usize = 3;
 const LAST_PAGES_WAY_OUT: &str = "compare their tables with a backup; then run matriarchctl quarantine purge";
@@ -125,7 +124,7 @@ async fn verify(
     };
     update(context, |record| record.limit = limit);
     if !is_known {
-        finish_scan(context);
+        context.pages.send_if_modified(PageRecord::finish_scan);
         return Ok(());
     }
     forget_healed(context, has_checksums).await?;
@@ -175,7 +174,12 @@ async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> R
             record.begin_scan(ScanReason::Schedule);
         }
         record.suspicion = failure;
-        is_new
+        let is_waived = interval == 0 && record.is_unverified;
+        if is_waived {
+            (record.is_unverified, record.is_scan_awaited) = (false, false);
+            record.scan.take_if(|scan| scan.reason == ScanReason::Start);
+        }
+        is_new || is_waived
     });
     let record = context.pages.borrow();
     Ok(record.comparison.is_due() || record.scan.is_some() || !record.damaged.is_empty())
@@ -239,14 +243,14 @@ async fn continue_scan(
                 comparison.refresh(context).await?;
             }
         }
-        let data_dir = data_dir.clone();
-        scan.total = Some(run_blocking(move || page_scan::total_size(&data_dir)).await?);
+        let (data_dir, since) = (data_dir.clone(), scan.changed_since);
+        scan.total = Some(run_blocking(move || page_scan::total_size(&data_dir, since)).await?);
     }
     let cross_check = match &comparison {
         Some(comparison) => CrossCheck::new(&comparison.own.control),
         None => CrossCheck::new(&controldata::read_for_comparison(&context.settings.paths).await?),
     };
-    let mut scanner = Scanner::new(scan.next.clone(), cross_check);
+    let mut scanner = Scanner::new(scan.next.clone(), scan.changed_since, cross_check);
     let (began, mut all) = (Moment::now(), Findings::default());
     while scanner.next.is_some()
         && Moment::now().since(began) < ROUND_TIME
@@ -300,7 +304,7 @@ async fn continue_scan(
         record.scan = Some(Scan { next: scanner.next.clone().unwrap_or_default(), ..scan });
     });
     if scanner.next.is_none() || is_hopeless {
-        finish_scan(context);
+        context.pages.send_if_modified(PageRecord::finish_scan);
     }
     Ok(())
 }
@@ -308,7 +312,10 @@ async fn continue_scan(
 /// Waits, and leaves the scan where it was before this round.
 async fn try_again_later(context: &JobContext) -> anyhow::Result<()> {
     let retries = context.pages.borrow().retries;
-    update(context, |record| record.retries += 1);
+    context.pages.send_if_modified(|record| {
+        record.retries += 1;
+        record.retries > AWAITED_RETRIES && std::mem::take(&mut record.is_scan_awaited)
+    });
     tokio::time::sleep((RETRY_DELAYS.0 * (1 << retries.min(8))).min(RETRY_DELAYS.1)).await;
     Ok(())
 }
@@ -317,27 +324,6 @@ async fn try_again_later(context: &JobContext) -> anyhow::Result<()> {
 fn rate(context: &JobContext, scan: &Scan) -> Option<u64> {
     let seconds = context.settings.postgres.matriarch.verify_interval.as_secs().max(2) / 2;
     (scan.reason == ScanReason::Schedule).then(|| SLOW_RATE.max(scan.total.unwrap_or_default() / seconds))
-}
-
-fn finish_scan(context: &JobContext) {
-    context.pages.send_if_modified(|record| {
-        let Some(scan) = record.scan.take() else { return false };
-        record.verified = Some((unix_time(), scan.done));
-        if scan.reason == ScanReason::Operator {
-            record.found = record.found.take().or(record.unreported.take());
-        }
-        if scan.reason == ScanReason::ChecksumFailure && record.found.is_none() {
-            let took = unix_time().saturating_sub(scan.began) + 1;
-            record.rescan_at = Moment::now() + Duration::from_secs(took * RESCAN_FACTOR);
-        }
-        // A failure during the scan may be of a page that it had passed. Then the next round begins another one.
-        record.explained_until = record.explained_until.max(scan.began);
-        let was_unverified = std::mem::take(&mut record.is_unverified);
-        if was_unverified {
-            record.hold_statements();
-        }
-        record.suspicion.take().is_some() || scan.reason == ScanReason::Start || was_unverified
-    });
 }
 
 pub(super) async fn settle(context: &JobContext) {

@@ -7,6 +7,8 @@ use matriarch_dcs::Moment;
 
 /// How long a server that has just started waits for a member to compare with.
 const PEER_WAIT: Duration = Duration::from_secs(2);
+/// A primary that has served for this long without a comparison does not stop its clients for a scan.
+const SERVED_TIME: Duration = Duration::from_secs(60);
 /// Time between two comparisons while files differ.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The longest pause after comparisons without a result.
@@ -92,6 +94,8 @@ pub(super) struct Gate {
     situation: Option<Situation>,
     /// When the server or its situation last changed.
     since: Moment,
+    /// When the server or its role was new.
+    started: Moment,
     /// True if a primary has served without a result. A later one is no reason to stop its clients.
     has_given_up: bool,
 }
@@ -110,6 +114,9 @@ impl Gate {
         if is_new_server || has_news {
             schedule.request();
         }
+        if is_new {
+            self.started = Moment::now();
+        }
         if is_new || before.is_some_and(|before| before.peers == 0 && now.peers > 0) {
             self.since = Moment::now();
             if schedule.is_awaited && !self.has_given_up && !now.is_alone {
@@ -122,6 +129,11 @@ impl Gate {
     /// True while statements may still wait for this server in its present role.
     pub(super) fn is_early(&self) -> bool {
         self.situation.is_some() && Moment::now().since(self.since) < CHECK_WAIT
+    }
+
+    /// True if a primary has long been serving without a result.
+    pub(super) fn has_served(&self) -> bool {
+        self.has_given_up && self.situation.is_some() && Moment::now().since(self.started) > SERVED_TIME
     }
 
     /// True if the cluster had a leader, and has none in this situation.
