@@ -6,7 +6,7 @@
 # thread, so all other clients and the admin console wait during that time. Both forms are documented as valid.
 #
 # For you: after a switchover, many clients and servers log in at once, and PAUSE and RESUME wait behind
-# them. Write SCRAM secrets into auth_file (docs/src/operate/own-pgbouncer.md).
+# them. Write SCRAM secrets into auth_file (docs/src/operate/proxies.md#your-own-pgbouncer).
 set -u
 dir=$(mktemp -d) || exit 2
 started=()

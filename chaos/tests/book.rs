@@ -57,12 +57,20 @@ fn outside_code(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns the links of a page whose target does not exist.
-fn dead_links(page: &Path, text: &str, exists: &dyn Fn(&Path) -> bool) -> Vec<String> {
+/// Returns the anchors that mdBook gives to the headings.
+fn anchors(text: &str) -> Vec<String> {
+    let headings = outside_code(text).filter(|line| line.starts_with('#'));
+    let words = headings.map(|line| line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-"));
+    words.map(|title| title.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")).collect()
+}
+
+/// Returns the links of a page whose file or heading does not exist.
+fn dead_links(page: &Path, text: &str, content: &dyn Fn(&Path) -> Option<String>) -> Vec<String> {
     let folder = page.parent().unwrap();
     let dead = |target: &String| {
-        let file = target.split('#').next().unwrap_or_default();
-        !file.is_empty() && !exists(&folder.join(file))
+        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+        let linked = if file.is_empty() { Some(text.to_owned()) } else { content(&folder.join(file)) };
+        linked.is_none_or(|linked| !anchor.is_empty() && !anchors(&linked).iter().any(|it| it == anchor))
     };
     links(text).into_iter().filter(dead).collect()
 }
@@ -75,7 +83,10 @@ fn quoted(text: &str) -> Vec<String> {
 
 fn pages() -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs/src"), "md");
-    pages.extend(["README.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root().join(name)));
+    pages.extend(files(&root().join("chaos/tests/indexes"), "md"));
+    pages.extend(
+        ["README.md", "SECURITY.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(|name| root().join(name)),
+    );
     pages
 }
 
@@ -83,7 +94,8 @@ fn pages() -> Vec<PathBuf> {
 fn every_link_leads_somewhere() {
     for page in pages() {
         let text = read(&page);
-        let dead = dead_links(&page, &text, &|path| normal(path).exists());
+        let content = |path: &Path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned());
+        let dead = dead_links(&page, &text, &content);
         assert!(dead.is_empty(), "{}: {dead:?}", page.display());
         for line in text.lines().filter(|line| line.starts_with("{{#include ")) {
             let named = line["{{#include ".len()..].trim_end_matches("}}");
@@ -118,22 +130,19 @@ fn every_page_is_listed_once() {
     }
 }
 
-/// Files named in the book must exist. In the page of invariants, long names of tests and metrics
-/// must exist too.
+/// Files named in the book must exist. So must the tests that the page of guarantees names.
 #[test]
 fn what_pages_name_exists() {
     let sources: String =
         CRATES.iter().flat_map(|name| files(&root().join(name), "rs")).map(|path| read(&path)).collect();
-    let metrics = read(&root().join("docs/src/reference/metrics.md"));
     for page in pages() {
         for name in quoted(&read(&page)) {
             let is_path =
                 CRATES.iter().any(|folder| name.starts_with(folder)) && !name.contains(['…', '*', ' ']);
             let file = name.split("::").next().unwrap_or_default();
             assert!(!is_path || root().join(file).exists(), "{}: there is no {name}", page.display());
-            let is_test = page.ends_with("invariants.md") && name.matches('_').count() >= 3;
-            let is_there =
-                || sources.contains(&format!("fn {name}(")) || metrics.contains(&format!("`{name}`"));
+            let is_test = page.ends_with("guarantees.md") && name.matches('_').count() >= 4;
+            let is_there = || sources.contains(&format!("fn {name}("));
             assert!(!is_test || is_there(), "{}: there is no {name}", page.display());
         }
     }
@@ -161,10 +170,11 @@ fn the_runbook_quotes_what_the_code_says() {
     assert!(checked > 25, "only {checked} sentences were found");
 }
 
-/// Returns the code blocks of a page in this language.
-fn blocks(text: &str, language: &str) -> Vec<String> {
-    let fence = format!("```{language}\n");
-    text.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap_or_default().to_owned()).collect()
+#[test]
+fn the_manual_is_short() {
+    let pages = files(&root().join("docs/src"), "md");
+    let words: usize = pages.iter().map(|page| read(page).split_whitespace().count()).sum();
+    assert!(words <= 60_000, "the manual has {words} words");
 }
 
 #[test]
@@ -173,12 +183,9 @@ fn the_readme_is_short() {
     assert!(lines <= 120, "README.md has {lines} lines, 120 are allowed");
 }
 
-/// The page about HAProxy must show the shipped file, and HAProxy must accept it.
 #[tokio::test]
-async fn the_shipped_haproxy_works_as_printed() {
+async fn haproxy_accepts_the_shipped_file() {
     let file = root().join("packaging/haproxy.cfg");
-    let printed = blocks(&read(&root().join("docs/src/operate/haproxy.md")), "");
-    assert!(printed.contains(&read(&file)), "the page prints another one");
     let haproxy = &matriarch_chaos::cluster::setup::tools().await.unwrap().haproxy;
     let done = std::process::Command::new(haproxy).arg("-c").arg("-f").arg(&file).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
@@ -237,10 +244,10 @@ async fn the_schema_of_the_configuration_finds_mistakes() {
 #[test]
 fn planted_faults_are_found() {
     let page = Path::new("docs/src/a/page.md");
-    let text =
-        "[good](../b.md#part) [gone](c.md) [here](#part) [far](https://x/y.md)\n```\n[code](gone.md)\n```\n";
-    let dead = dead_links(page, text, &|path| normal(path) == Path::new("docs/src/b.md"));
-    assert_eq!(dead, ["c.md"]);
+    let text = "[good](../b.md#part) [gone](c.md) [here](#part) [old](../b.md#gone) [far](https://x/y.md)\n```\n[code](gone.md)\n```\n";
+    let dead = dead_links(page, text, &|path| {
+        (normal(path) == Path::new("docs/src/b.md")).then(|| "## Part".to_owned())
+    });
+    assert_eq!(dead, ["c.md", "#part", "../b.md#gone"]);
     assert_eq!(quoted("a `b/c.rs` d `e`\n```\n`f`\n```\n"), ["b/c.rs", "e"]);
-    assert_eq!(blocks("```yaml\na: 1\n```\n\n```\nx\n```\n", "yaml"), ["a: 1\n"]);
 }

@@ -1,4 +1,4 @@
-//! Checks the page of faults (docs/src/reference/faults.md): every row of the catalogue is there
+//! Checks the page of faults (chaos/tests/indexes/faults.md): every row of the catalogue is there
 //! once, its scenarios and tests exist, and a row without any says why.
 
 #![allow(
@@ -71,7 +71,7 @@ fn problems(page: &str, last: u16, read: &dyn Fn(&str) -> Option<String>) -> Vec
 #[test]
 fn every_row_of_the_catalogue_has_a_test_or_a_reason() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = std::fs::read_to_string(root.join("docs/src/reference/faults.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("chaos/tests/indexes/faults.md")).unwrap();
     let mut found = problems(&page, ROWS, &|file| std::fs::read_to_string(root.join(file)).ok());
     for scenario in scenarios::all() {
         for row in scenario.rows {
@@ -81,7 +81,7 @@ fn every_row_of_the_catalogue_has_a_test_or_a_reason() {
             }
         }
     }
-    assert!(found.is_empty(), "docs/src/reference/faults.md:\n{}", found.join("\n"));
+    assert!(found.is_empty(), "chaos/tests/indexes/faults.md:\n{}", found.join("\n"));
 }
 
 #[test]

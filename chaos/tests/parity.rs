@@ -1,4 +1,4 @@
-//! Checks the parity page (docs/src/reference/parity.md): every required number has a row, and
+//! Checks the parity page (chaos/tests/indexes/parity.md): every required number has a row, and
 //! every test it names exists and runs. The author of a row must check what its tests prove.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -132,14 +132,14 @@ fn required() -> BTreeSet<u16> {
 
 #[test]
 fn every_required_feature_has_its_row_and_its_tests() {
-    let page = std::fs::read_to_string(root().join("docs/src/reference/parity.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("chaos/tests/indexes/parity.md")).unwrap();
     let found = problems(&page, &required(), &|file| std::fs::read_to_string(root().join(file)).ok());
-    assert!(found.is_empty(), "docs/src/reference/parity.md:\n{}", found.join("\n"));
+    assert!(found.is_empty(), "chaos/tests/indexes/parity.md:\n{}", found.join("\n"));
 }
 
 #[test]
 fn the_summary_counts_the_rows() {
-    let page = std::fs::read_to_string(root().join("docs/src/reference/parity.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("chaos/tests/indexes/parity.md")).unwrap();
     let (rows, _) = rows(&page);
     let count = |begins: &str| rows.iter().filter(|row| row.status.starts_with(begins)).count();
     let summary = format!("{} yes, {} partial, {} not yet", count("yes"), count("partial"), count("not yet"));

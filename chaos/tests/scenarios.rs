@@ -180,7 +180,7 @@ fn every_checker_fires() {
 #[test]
 fn every_known_bug_is_injected_or_has_a_reason() {
     let planted: Vec<String> = PLANTED.iter().map(|(fault, ..)| format!("{fault:?}")).collect();
-    let rows = include_str!("../../docs/src/reference/known-bugs.md").lines();
+    let rows = include_str!("indexes/known-bugs.md").lines();
     let rows: Vec<&str> = rows.filter(|line| line.starts_with("| B") && !line.starts_with("| Bug")).collect();
     assert!(rows.len() > 70, "{rows:?}");
     for (index, row) in rows.into_iter().enumerate() {
@@ -227,9 +227,9 @@ fn the_book_lists_every_check_before_the_lease() {
     assert_page_is_current("lease-checks.md", &format!("{LEASE_CHECKS_HEAD}{}\n", lines.join("\n")));
 }
 
-/// Compares a generated page of the reference with the file in the book.
+/// Compares a generated index with its file.
 fn assert_page_is_current(name: &str, page: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/src/reference").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/indexes").join(name);
     if blessing() {
         std::fs::write(&path, page).expect("a writable page");
     }

@@ -149,7 +149,7 @@ const SAFETY: [&str; 7] = [
     "postgresql.pre_promote",
 ];
 
-/// The `ttl` of a new cluster, in seconds (docs/src/concepts/lease.md).
+/// The `ttl` of a new cluster, in seconds (docs/src/concepts/failover.md).
 const NEW_TTL: u64 = 10;
 /// The same on the embedded store without synchronous replication. There a failover waits for the
 /// lease, and the store elects its own leader in less than a second.

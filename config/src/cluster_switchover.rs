@@ -1,5 +1,5 @@
 //! The setting `cluster_switchover`: a demoted cluster hands over to its partner
-//! (docs/src/decisions/0160-partner-cluster.md).
+//! (docs/src/design.md#partner-cluster).
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,5 +1,5 @@
 //! The setting `generations`: the promotions of a cluster and its partner. It says which of the two leads
-//! (docs/src/decisions/0160-partner-cluster.md).
+//! (docs/src/design.md#partner-cluster).
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

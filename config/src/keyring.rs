@@ -1,5 +1,5 @@
 //! The keyring: the certificate authority and the passwords that the members change together. Each daemon keeps its
-//! copy beside the data directory (docs/src/decisions/0155-keyring.md).
+//! copy beside the data directory (docs/src/design.md#secrets).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

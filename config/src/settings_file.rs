@@ -1,5 +1,5 @@
 //! The file `matriarch.settings_file`: settings of the cluster that Helm, Ansible or a person keeps
-//! (docs/src/decisions/0174-settings-file.md).
+//! (docs/src/design.md#settings).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Derives the parameters of Postgres from the size of a host, and checks that a host's memory can hold its parameters
-//! (docs/src/operate/tuning.md).
+//! (docs/src/operate/settings.md#memory).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Writes all YAML of the programs, so that matriarch and Patroni (YAML 1.1) read the same values
-//! (docs/src/decisions/0147-one-yaml-writer.md). It can also hide secrets.
+//! (docs/src/design.md#patroni). It can also hide secrets.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Calculates how long a leader may take writes after a renewal (docs/src/concepts/lease.md).
+//! Calculates how long a leader may take writes after a renewal (docs/src/concepts/failover.md).
 //! Callers must not add time to the result.
 
 use std::time::Duration;

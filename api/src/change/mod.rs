@@ -1,5 +1,5 @@
 //! The one way of a change of the cluster's settings: its check, its record and its verdict
-//! (docs/src/decisions/0181-one-way-for-changes.md). These parts need only the store, so `matriarchctl` has them too.
+//! (docs/src/design.md#settings). These parts need only the store, so `matriarchctl` has them too.
 
 pub mod check;
 pub mod log;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// All rows, by their numbers in the fault catalogue (docs/src/reference/faults.md).
+/// All rows, by their numbers in the fault catalogue (chaos/tests/indexes/faults.md).
 pub const ROWS: [&str; 94] = [
     "F01", "F02", "F03", "F04", "F05", "F06", "F07", "F08", "F10", "F11", "F12", "F13", "F15", "F16", "F17",
     "F19", "F20", "F21", "F22", "F23", "F24", "F26", "F27", "F28", "F35", "F36", "F40", "F41", "F43", "F44",

@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Allows writes of an older epoch for this time, because the test broke an assumption of the
-    /// lease (S2 in docs/src/invariants.md).
+    /// lease (S2 in docs/src/guarantees.md).
     pub(super) fn allow_old_epoch(&mut self, span: Duration) {
         let until = self.now + span;
         self.checks.commits.excused =

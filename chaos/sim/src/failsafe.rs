@@ -292,7 +292,7 @@ impl World {
     }
 
     /// An operator names a leader that is not in the record. First checks that no member of the
-    /// record still takes writes without the store (docs/src/concepts/failsafe.md).
+    /// record still takes writes without the store (docs/src/concepts/failover.md#failsafe-mode).
     pub(super) fn confirm_named_leader(&self, named: &str) -> Result<(), String> {
         let record = self.store.records.failsafe.iter().flat_map(BTreeMap::keys);
         let unaware = |name: &&NodeName| {

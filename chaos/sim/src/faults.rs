@@ -264,7 +264,7 @@ impl World {
             if let Some(fires) = node.fencer.as_mut().and_then(|fencer| fencer.fires.as_mut()) {
                 *fires = *fires + slept;
             }
-            // No clock of the host shows the suspension (docs/src/concepts/lease.md). It continues
+            // No clock of the host shows the suspension (docs/src/concepts/failover.md). It continues
             // for the rest of its lease.
             let left = held.map_or(Duration::ZERO, |held| held.hard.since(self.clock(name)));
             let fires = self.nodes[name].fencer.as_ref().and_then(|fencer| fencer.fires);

@@ -26,7 +26,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// What it shows, in one sentence.
     pub about: &'static str,
-    /// The rows of the fault catalogue that it tests (docs/src/reference/faults.md).
+    /// The rows of the fault catalogue that it tests (chaos/tests/indexes/faults.md).
     pub rows: &'static [u16],
     /// The synchronous mode.
     pub commits: CommitMode,

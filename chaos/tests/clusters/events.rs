@@ -28,7 +28,7 @@ pub fn listen(node: &ClusterNode) {
 
 /// Returns the line of the book that sets `event_command` with this program.
 fn example(program: &str) -> String {
-    let page = include_str!("../../../docs/src/operate/events.md");
+    let page = include_str!("../../../docs/src/operate/monitoring.md");
     let lines = page.lines().filter_map(|line| line.trim().strip_prefix("event_command: "));
     lines.filter(|line| line.contains(program)).collect()
 }

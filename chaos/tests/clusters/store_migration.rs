@@ -1,5 +1,5 @@
-//! Moves a paused cluster to another store with the commands of `docs/src/operate/moving.md`, and
-//! restores backups of the store. Each test has its own cluster, because it changes it permanently.
+//! Moves a paused cluster to another store with the commands of `docs/src/operate/store.md#migrate-to-another-store`,
+//! and restores backups of the store. Each test has its own cluster, because it changes it permanently.
 
 use std::time::Duration;
 

@@ -47,7 +47,7 @@ async function write(client) {
 
 def run(machine):
     members = n1, n2, n3 = new_cluster(machine, is_shown=True)
-    pool, databases, tuning = (Page(f"operate/{name}.md") for name in ["pgbouncer", "databases", "tuning"])
+    pool, databases, tuning = (Page(f"operate/{name}.md") for name in ["pgbouncer", "databases", "settings"])
     # Debian's package starts a PgBouncer of its own on localhost.
     until("the pools", lambda: n1.run("matriarchctl connection-string --pool").count("6432") == 3)
     n2.run("systemctl stop matriarch; pkill pgbouncer; while pgrep pgbouncer; do sleep 0.1; done; systemctl start pgbouncer matriarch")
@@ -57,7 +57,7 @@ def run(machine):
     show(n1, databases.block("--extension"), "postgresql://blog:")
     printed = show(n1, install.block("database add"))
     assert "Warning" not in printed, printed
-    show(n1, pool.block("connection-string --pool"), repeat=True)
+    play(n1, pool.block("connection-string --pool"), "port=6432,6432,6432")
     uri = next(line for line in printed.splitlines() if line.startswith("postgresql://"))
     logs = [start(n1, "django", "python3", DJANGO, uri)]
     if modules := os.environ.get("MATRIARCH_NODE_MODULES"):
@@ -115,9 +115,8 @@ def run(machine):
     play(n1, pool.command("pgbouncer.port=6432"))
     play(n1, pool.block("connection-string --pool"), "10.0.0.4")
     play(n1, pool.block("show pools"), "cl_waiting")
-    show(n1, tuning.block("work_mem=64MB"), "Configuration changed")
-    other_checks = "^(?!ok +(the settings need|huge pages))"
-    assert "n4 has" not in show(n1, tuning.block("matriarch doctor"), "huge pages", omit=other_checks)
+    play(n1, tuning.block("work_mem=64MB"), "Configuration changed")
+    assert "n4 has" not in play(n1, tuning.block("matriarch doctor"), "huge pages")
     show(n1, tuning.block("900GB"), "lower one of them", fill={"matriarchctl": "! matriarchctl"})
     assert "# A quarter of the memory" in n1.read(FILE)
     assert sql(leader, "select count(*) > 0 from pg_stat_statements") == "t"
@@ -127,7 +126,7 @@ def run(machine):
     for host in members[1:]:
         host.write("/etc/matriarch/reports.password", n1.read("/etc/matriarch/reports.password"), "postgres")
     n1.write("databases.yml", databases.file("password_file"))
-    show(n1, databases.block("--apply"))
+    play(n1, databases.block("--apply"), "Configuration changed")
     login = "PGPASSWORD=$(cat /etc/matriarch/reports.password) psql -h 10.0.0.3 -p 6432 -U reports reports"
     until("the declared database", lambda: n1.run(f"{login} -Atc \"select similarity('a', 'a')\"").strip() == "1")
     managed_service.run(machine, members)

@@ -5,7 +5,7 @@ import re
 
 from book import Page, play, show
 from hosts import until
-from steps import DATA, FILE, healthy, new_cluster, runbook, sql, start_service
+from steps import DATA, FILE, healthy, new_cluster, sql, start_service
 
 # Which standbys already follow the restored leader depends on chance.
 FOLLOWERS = "follow"
@@ -13,8 +13,8 @@ FOLLOWERS = "follow"
 
 def run(machine):
     members = n1, n2, n3 = new_cluster(machine)
-    backups, restore, drills = (Page(f"operate/{name}.md") for name in ["backups", "restore", "drills"])
-    show(n1, backups.block("backup.repository"))
+    backups, restore = Page("operate/backups.md"), Page("operate/restore.md")
+    play(n1, backups.block("backup.repository"), "Configuration changed")
     # Not on the page: the test does not want to wait 50 s for each segment.
     n1.run("matriarchctl edit-config --pg archive_timeout=2s --force")
     until("the first backup", lambda: json.loads(n1.run("matriarchctl backup list -f json 2>/dev/null")))
@@ -35,19 +35,19 @@ def run(machine):
     printed = play(n1, restore.block("--back"), fill={"5min": "2s", "30s": "1s"})
     psql = re.search(r"\bpsql -.*?(?=\.?$)", printed, re.M)[0]
     assert leader.run(f"{psql} -Atc 'select count(*) from orders'", user="postgres").strip() == "1001"
-    show(n1, restore.block("discard"))
+    play(n1, restore.block("discard"), "is removed")
     play(n1, copy, fill=time)
     show(n1, restore.block("--accept"), omit=FOLLOWERS)
     assert sql(healthy(members)[0], "select count(*) from orders") == "1001"
-    show(n1, restore.block("--undo"), omit=FOLLOWERS)
+    play(n1, restore.block("--undo"), "has restored the cluster")
     assert sql(healthy(members)[0], "select to_regclass('orders')") == ""
 
     leader = healthy(members)[0]
     sql(leader, "create database shop")
     sql(leader, "create table orders as select now() as created; create table countries ()", "shop")
     sql(leader, "create schema billing; create table billing.invoices ()", "shop")
-    play(n1, drills.command("backup run"))
-    show(n1, drills.block("backup drill"))
+    play(n1, backups.command("backup run"))
+    show(n1, backups.block("backup drill"))
 
     def labels():
         return {row["Backup"] for row in json.loads(n1.run("matriarchctl backup list -f json 2>/dev/null"))}
@@ -60,21 +60,21 @@ def run(machine):
     assert labels() == before
     for host in members:
         host.run("install -d -o postgres /srv/scratch")
-    n1.write("drill.yml", drills.file("schedule:"))
-    play(n1, drills.command("--apply"), fill={"FILE": "drill.yml"})
-    play(n1, drills.block("backup drill"), "billing.invoices")
+    n1.write("drill.yml", backups.file("row_counts"))
+    play(n1, backups.command("--apply"), fill={"FILE": "drill.yml"})
+    play(n1, backups.block("backup drill"), "billing.invoices")
 
-    # The runbook: a replica is restored by hand.
+    # A standby is restored by hand.
     replica, time = healthy(members)[1], {"2026-12-24 17:45:00": moment()}
     replica.run(f"systemctl stop matriarch; mv {DATA} {DATA}.old")
-    play(replica, runbook.block("pgbackrest"), user="postgres", fill=time)
+    play(replica, restore.block("pgbackrest"), user="postgres", fill=time)
     replica.run("systemctl start matriarch")
     healthy(members)
 
     n1.run("install -d -o postgres /srv/backups/dumps")
     n1.write("dump.yml", backups.file("dump:"))
     n1.run("matriarchctl edit-config --apply dump.yml --force; sleep 2")
-    show(n1, backups.block("backup dump"), "shop (from")
+    play(n1, backups.block("backup dump"), "shop (from")
 
     # All hosts are lost.
     sql(healthy(members)[0], "create table last ()")
@@ -84,7 +84,7 @@ def run(machine):
 
     # A copy for staging leaves no trace in the repository.
     n1.run(f"rm -rf {DATA} {DATA}.* {FILE}")
-    show(n1, Page("operate/staging.md").block("--restore-from"), "it is a copy", fill={"10.0.1.1": "10.0.0.1"})
+    play(n1, restore.block("--restore-from", "staging"), "it is a copy", fill={"10.0.1.1": "10.0.0.1"})
     n1.run("systemctl start matriarch")
     sql(healthy([n1])[0], "drop table last; select pg_switch_wal()")
     assert sql(n1, "show archive_mode") == "off"
@@ -94,7 +94,7 @@ def run(machine):
     n1.run(f"mv {DATA} {DATA}-snapshot; rm -rf {DATA}.* {FILE}; mv /etc/matriarch/passwords /etc/matriarch/former")
     n1.run(f"sudo -u postgres matriarch --generate-config --members n1=10.0.0.1 --scope copy {FILE}")
     n1.run(f"mv -T {DATA}-snapshot {DATA}")
-    play(n1, Page("operate/staging.md").block("--single"), user="postgres")
+    play(n1, restore.block("--single"), user="postgres")
     n1.run("systemctl start matriarch")
     assert sql(healthy([n1])[0], "show cluster_name") == "copy"
     n1.run("systemctl stop matriarch; cd /etc/matriarch; rm -r passwords; mv former passwords")
@@ -104,4 +104,4 @@ def run(machine):
         (show if host is n1 else play)(host, restore.block("--restore-from"), "was written")
     start_service(members)
     assert sql(healthy(members)[0], "table last") == ""
-    play(n1, drills.command("backup run"))
+    play(n1, backups.command("backup run"))

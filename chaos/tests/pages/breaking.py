@@ -7,7 +7,7 @@ def run(machine):
     (host,) = machine.boot(laptop=1)
     host.run("useradd -m reader")
     host.run("cd", user="reader")
-    page = Page("operate/breaking.md")
+    page = Page("developing.md")
     short = "10s --light --shape three --store raft --commands switchover"
     fill = {"cargo run --bin matriarch-chaos --": "MATRIARCH_CHAOS_NO_BUILD=1 matriarch-chaos", "30m": short}
     play(host, page.block("-- list") + page.block("-- gitlab-2017"), user="reader", fill=fill)

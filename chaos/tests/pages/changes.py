@@ -7,7 +7,7 @@ from book import Page, play, show
 from hosts import until
 from steps import FILE, edit, sql
 
-PAGE = Page("operate/changes.md")
+PAGE, RULES = Page("operate/settings.md"), Page("operate/access-rules.md")
 
 
 def run(members):
@@ -29,7 +29,11 @@ def run(members):
         is_last = host is members[-1]
         until("the report", lambda is_last=is_last: ("access rules" in " ".join(n1.run("matriarchctl list").split())) != is_last)
     for host in members:
-        play(host, PAGE.block("move-rules"), "settings of the cluster now")
+        play(host, RULES.block("move-rules"), "settings of the cluster now")
         assert "pg_hba" not in yaml.safe_load(host.read(FILE))["postgresql"]
         assert sql(host, "select count(*) from pg_hba_file_rules where address = '192.0.2.0'") == "1"
     assert shared_rules() == rules
+
+    n1.write("rules.yml", RULES.file("10.20.0.0/16"))
+    play(n1, RULES.block("rules.yml"), "Applied on")
+    assert all(sql(host, "select count(*) from pg_hba_file_rules where address = 'all'") == "0" for host in members)

@@ -1,6 +1,6 @@
 """Two hosts and a witness take over a server of Debian. No other start makes it a second primary. Then the way back."""
 
-from book import play, show
+from book import play
 from hosts import until
 from steps import MAJOR, install, make_leader, sql, trust
 
@@ -27,8 +27,7 @@ def run(machine):
             play(n1, install.block("| ssh"), fill={"10.0.0.2": host.address})
         # A variable of libpq does not mean that a server runs.
         variable = {"postgres matriarch": "postgres PGUSER=postgres matriarch"}
-        run, words = (show, "will take over") if host is n1 else (play, "was written")
-        run(host, install.block("witness="), words, fill=variable)
+        play(host, install.block("witness="), "will take over" if host is n1 else "was written", fill=variable)
         print(play(host, install.block("matriarch doctor"), "has no errors"))
     for host in hosts:
         play(host, install.block("enable --now --no-block")[:2])

@@ -1,33 +1,32 @@
-"""Upgrades, HAProxy, PgBouncer, the planned work of the runbook, and the guard."""
+"""Upgrades, HAProxy, PgBouncer, planned work, and the guard."""
 
 from book import Page, play, show
 from hosts import until
-from outputs import TABLE
 from steps import DATA, FILE, MAJOR, healthy, make_leader, new_cluster, runbook, sql
 
 
 def run(machine):
     members = n1, n2, n3 = new_cluster(machine)
-    upgrades, haproxy, pgbouncer = (Page(f"operate/{name}.md") for name in ["upgrades", "haproxy", "own-pgbouncer"])
+    maintenance, proxies, events = (Page(f"operate/{name}.md") for name in ["maintenance", "proxies", "monitoring"])
     play(n1, runbook.block("journalctl"), "for n1 of cluster main")
 
     for host in reversed(healthy(members)):
         postmaster, daemon = f"head -n 1 {DATA}/postmaster.pid", "systemctl show -p MainPID --value matriarch"
         before = host.run(postmaster), host.run(daemon)
-        show(n1, upgrades.block("handover"), omit=TABLE, fill={"NODE": host.name})
+        play(n1, maintenance.block("handover"), "Success", fill={"NODE": host.name})
         until("a new daemon", lambda: host.run(f"systemctl -q is-active matriarch; {daemon}") != before[1])
         healthy(members)
         assert host.run(postmaster) == before[0], "Postgres was restarted"
     # dpkg replaces a program in this way.
     n2.run(f"cd /usr/lib/postgresql/{MAJOR}/bin; cp postgres postgres.dpkg-new; mv postgres.dpkg-new postgres; cd /tmp")
     until("a pending restart", lambda: "server_version" in n1.run("matriarchctl list"))
-    show(n1, upgrades.block("restart"), "Success", omit=TABLE)
+    play(n1, maintenance.block("restart"), "Success")
     until("no pending restart", lambda: "server_version" not in n1.run("matriarchctl list"))
 
     password = f"PGPASSWORD={n1.read('/etc/matriarch/passwords/superuser').strip()}"
     (proxy,) = machine.boot(proxy=21)
-    play(n1, haproxy.block("haproxy -c"))
-    show(n1, haproxy.block("--read"), "/replica?tag_site=east", omit="^(defaults|listen write)")
+    play(n1, proxies.block("haproxy -c"))
+    play(n1, proxies.block("--read"), "/replica?tag_site=east")
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
     write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
     until("a write through HAProxy", lambda: proxy.run(write))
@@ -38,18 +37,18 @@ def run(machine):
 
     proxy.write("/etc/pgbouncer/pgbouncer.ini", PGBOUNCER)
     proxy.write("/etc/pgbouncer/userlist.txt", f'"matriarch" "secret4"\n"postgres" "{password.split("=")[1]}"\n')
-    play(proxy, pgbouncer.block("%include"), fill={"10.0.0.1$i": "10.0.0.$i"})
+    play(proxy, proxies.block("%include"), fill={"10.0.0.1$i": "10.0.0.$i"})
     proxy.run("systemctl start pgbouncer; export PGPASSWORD=secret4")
     through = f"{password} psql -h 10.0.0.21 -p 6432 -U postgres -Atc 'select inet_server_addr()' shop"
     # No member knows this PgBouncer yet, so none ends the pause.
     proxy.run("psql -h 10.0.0.21 -p 6432 -U matriarch pgbouncer -c 'pause shop'")
-    play(proxy, pgbouncer.block("show databases"), "RESUME")
+    play(proxy, proxies.block("show databases"), "RESUME")
     assert proxy.run(through).strip() == n2.address
-    n1.write("pgbouncer.yml", pgbouncer.file("consoles:").replace(", 10.0.0.22:6432", ""))
+    n1.write("pgbouncer.yml", proxies.file("consoles:").replace(", 10.0.0.22:6432", ""))
     n1.run("matriarchctl edit-config --apply pgbouncer.yml --force")
     until("PgBouncer", lambda: proxy.run(through).strip() == healthy(members)[0].address)
     candidate = healthy(members)[1]
-    play(n1, runbook.command("switchover --candidate"), "Successfully", fill={"NAME": candidate.name})
+    play(n1, maintenance.command("switchover --candidate"), "Successfully", fill={"NAME": candidate.name})
     until("the new primary behind PgBouncer", lambda: proxy.run(through).strip() == candidate.address)
 
     fourth_member(machine, members, proxy, [through, through.replace("6432", "5000")])
@@ -60,44 +59,41 @@ def run(machine):
     proxy.write("/etc/pgbouncer/userlist.txt", proxy.read("/etc/pgbouncer/userlist.txt").replace(old, new))
     proxy.run("systemctl reload pgbouncer")
     rolling_reboot(members, proxy, f"PGPASSWORD={new}")
-    show(n1, upgrades.block("switchover --check"), repeat=True)
-    show(n1, upgrades.block("maintenance.schedule"))
-    play(n1, runbook.command("--scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
-    play(n1, runbook.command("flush"), "Success")
-    play(n1, runbook.command("matriarchctl operation"), "change of the passwords done")
+    show(n1, maintenance.block("switchover --check"), repeat=True)
+    play(n1, maintenance.block("maintenance.schedule"), "Configuration changed")
+    play(n1, maintenance.command("switchover --scheduled"), "scheduled", fill={"TIME": "2099-01-01T10:00"})
+    play(n1, maintenance.command("flush"), "Success")
+    play(n1, maintenance.command("matriarchctl operation"), "change of the passwords done")
     play(n1, "matriarchctl restart CLUSTER --scheduled 2099-01-01T10:00 --force", "Success")
-    play(n1, Page("operate/restore.md").command("operation --cancel"), "rolling restart cancelled")
-    for words in ["failover --candidate NAME", "failover --candidate NODE"]:
-        name = healthy(members)[1].name
-        play(n1, runbook.command(words), "Successfully", fill={"NAME": name, "NODE": name})
-    play(n1, runbook.command("pause --wait"))
+    play(n1, maintenance.command("operation --cancel"), "rolling restart cancelled")
+    play(n1, runbook.command("failover --candidate NAME"), "Successfully", fill={"NAME": healthy(members)[1].name})
+    play(n1, maintenance.command("pause --wait"))
     replica = healthy(members)[1]
     play(replica, runbook.command("systemctl stop matriarch"))
     play(replica, runbook.command("pg_ctl -D DATA_DIR stop"), "server stopped", user="postgres")
     replica.run("systemctl start matriarch")
-    play(n1, runbook.command("resume --wait"))
-    play(healthy(members)[0], upgrades.command("systemctl restart"))
-    for words in ["restart CLUSTER NODE", "restart CLUSTER [NODE]", "handover CLUSTER NODE"]:
+    play(n1, maintenance.command("resume --wait"))
+    play(healthy(members)[0], maintenance.command("systemctl restart"))
+    for words in ["restart CLUSTER NODE", "handover CLUSTER NODE"]:
         name = healthy(members)[1].name
-        play(n1, runbook.command(words), fill={"[NODE]": name, "NODE": name})
+        play(n1, runbook.command(words), fill={"NODE": name})
     healthy(members)
     play(n1, runbook.command("SETTING=VALUE"), fill={"SETTING=VALUE": "maximum_lag_on_failover=2097152"})
-    play(n1, runbook.block("--since 22:00"), "promote")
-    play(n1, runbook.command("chaos replay"), fill={"DIRECTORY…": f"{DATA}.decisions"})
+    play(n1, events.block("--since 22:00"), "promote")
+    play(n1, events.command("chaos replay"), fill={"DIRECTORY…": f"{DATA}.decisions"})
 
-    events = Page("operate/events.md")
-    show(n1, events.block("event_webhook"))
+    play(n1, events.block("event_webhook"), "Configuration changed")
     play(n1, events.command("reload"), "Reload request received")
-    failsafe = Page("concepts/failsafe.md")
+    failsafe = Page("concepts/failover.md")
     play(n1, [failsafe.command("failsafe_mode=false"), failsafe.command("failsafe_mode=true")])
-    play(n1, Page("concepts/synchronous.md").block("strict=false"))
-    top = Page("operate/status-page.md").command("matriarchctl top")
+    play(n1, Page("concepts/failover.md").block("strict=false"))
+    top = events.command("matriarchctl top")
     in_terminal = f"TERM=xterm script -qfec 'stty rows 40 cols 150; {top}' top.log"
     play(n1, top, fill={top: f"(until grep -qs n3 top.log; do sleep 0.1; done; echo q) | {in_terminal}"})
     editor = {"matriarchctl": "EDITOR='sed -i s/2097152/1048576/' matriarchctl"}
-    play(n1, haproxy.command("edit-config"), "1048576", fill=editor)
+    play(n1, proxies.command("edit-config"), "1048576", fill=editor)
 
-    guard = Page("concepts/guard.md")
+    guard = Page("operate/security.md")
     put, status, remove, shell = guard.block("guard install")
     play(n1, [put, status])
     assert "matriarchctl" in n1.run(f"! bash -lic 'rm -rf {DATA}'"), "the guard names the command to use"
@@ -105,15 +101,15 @@ def run(machine):
     play(n1, shell, "cannot remove", typed=f"/bin/rm {DATA}/PG_VERSION; exit 0\n", user="postgres")
 
     healthy(members)
-    play(n1, Page("concepts/fitness.md").command("matriarchctl reindex"), "Success")
-    play(n1, [runbook.command("check_timeline=false"), runbook.command("audit verify")])
+    play(n1, Page("concepts/damaged-pages.md").command("matriarchctl reindex"), "Success")
+    play(n1, [runbook.command("check_timeline=false")])
     play(n1, runbook.command("doctor FILE"), "other members that answer", user="postgres", fill={"FILE": FILE})
     assert "requires TLS" in n1.run("! matriarchctl tls off --force 2>&1")
     play(n1, Page("operate/tls.md").block("hostnossl"))
     rules = "select count(*) from pg_hba_file_rules where type in ('hostssl', 'hostnossl')"
     until("the new rules", lambda: all(sql(host, rules).strip() == "0" for host in members))
-    for change in ["tls off", "tls on", "tls new-authority", "new-passwords"]:
-        show(n1, Page("operate/tls.md").block(change), "Success")
+    for run, change in [(play, "tls off"), (play, "tls on"), (show, "tls new-authority"), (show, "new-passwords")]:
+        run(n1, Page("operate/tls.md").block(change), "Success")
     healthy(members)
 
 

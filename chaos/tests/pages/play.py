@@ -26,7 +26,7 @@ PARTS += ["from_patroni", "troubleshooting"]
 LAST_PART = "breaking"
 # clusters/symptoms.rs, clusters/upgrade.rs, chaos/kubernetes and the part automation play the commands of these pages.
 ELSEWHERE = [f"operate/{name}.md" for name in "symptoms major-upgrade os-upgrade containers kubernetes automation".split()]
-ELSEWHERE += [f"operate/{name}.md" for name in ["sites", "shards", "fleet"]]
+ELSEWHERE += [f"operate/{name}.md" for name in ["sites", "shards"]]
 PLAYED = "played: "
 REASON = "reason: "
 

@@ -6,7 +6,7 @@ import re
 from book import Page, play, show
 from hosts import until
 from outputs import TABLE
-from steps import DATA, edit, healthy, make_leader, new_cluster, runbook, sql, symptoms, two_users
+from steps import DATA, edit, healthy, make_leader, new_cluster, sql, symptoms, two_users
 
 EXAMPLE_ENTRY = "20261120t101451.726z-reinitialize"
 
@@ -43,12 +43,12 @@ def run(machine):
     n1.run("matriarchctl resume --wait")
     until("a rewind", lambda: sql(n3, "select pg_is_in_recovery() and to_regclass('lost') is null") == "t")
     healthy(members)
-    play(n3, runbook.block("quarantine list"), "fork")
-    summary = show(n3, runbook.block("cat summary"), user="postgres", fill=entry(n3, "fork"))
+    play(n3, page.block("quarantine list"), "fork")
+    summary = show(n3, page.block("cat summary"), user="postgres", fill=entry(n3, "fork"))
     where = {"TIMELINE": re.search(r"timeline (\d+)", summary)[1]}
     where["POSITION"] = re.search(r"from (\w+/\w+)", summary)[1]
     # pg_waldump ends with an error at the end of the WAL.
-    play(n3, runbook.block("pg_waldump"), "INSERT", user="postgres", fill={**where, "/usr/lib": "! /usr/lib"})
+    play(n3, page.block("pg_waldump"), "INSERT", user="postgres", fill={**where, "/usr/lib": "! /usr/lib"})
     n3.run("cd", user="postgres")
 
     show(n1, symptoms.block("reinit CLUSTER NODE --wait"), omit=TABLE, fill={"NODE": "n2"})
@@ -60,7 +60,7 @@ def run(machine):
     play(n2, page.block("matriarch inspect"), "orders", typed="\\d\n", fill=names)
     play(n2, page.block("pg_dump"), fill={EXAMPLE_ENTRY: old["ENTRY"]})
     n2.run("grep -q 'CREATE TABLE' orders.sql")
-    play(n1, Page("concepts/catch-up.md").block("matriarch.catch_up"))
+    play(n1, Page("concepts/damaged-pages.md").block("matriarch.catch_up"))
     play(n1, Page("concepts/damaged-pages.md").block("verify"), "no damage")
     play(n2, page.block("quarantine restore"), fill=names)
     healthy(members)

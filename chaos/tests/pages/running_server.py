@@ -2,7 +2,7 @@
 
 import yaml
 
-from book import Page, play, show
+from book import Page, play
 from hosts import until
 from steps import DATA, FILE, MAJOR, edit, healthy, install, make_leader, merge, runbook, sql, start_etcd, start_service
 
@@ -46,7 +46,7 @@ def run(machine):
     usual, other_port = install.block("--dsn port=5433")
     play(n1, other_port, "#FIXME")
     n1.run(f"rm {FILE}; pg_conftool {MAJOR} main set port 5432; systemctl restart postgresql@{MAJOR}-main")
-    show(n1, usual, "#FIXME")
+    play(n1, usual, "#FIXME")
     sql(n1, "create table orders as select generate_series(1, 1000) as id")
     started = sql(n1, "select pg_postmaster_start_time()")
     play(n1, install.block("\\password"), typed="secret1\nsecret1\n")
@@ -119,13 +119,12 @@ def run(machine):
     for host in members:
         play(host, security.command("systemctl reload"))
     make_leader(members, replica)
-    play(n1, security.command("guard install"), fill={"install": f"install {FILE}"})
     play(replica, security.command("--generate-config"), user="postgres", fill={"FILE": "new.yml"})
     play(n1, security.command("check FILE"), "can be used", user="postgres", fill={"FILE": FILE})
     play(n1, security.command("new-secret"))
-    play(n1, Page("concepts/store.md").command("openssl rand"))
+    play(n1, Page("operate/store.md").command("openssl rand"))
     n1.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=alice -keyout alice.key -out alice.pem")
-    play(n1, Page("concepts/data-directory.md").command("openssl x509"), "Fingerprint=")
+    play(n1, security.command("openssl x509"), "Fingerprint=")
 
     # The runbook: no member leads, and a password must be changed.
     make_leader(members, n2)

@@ -2,11 +2,11 @@
 
 import time
 
-from book import Page, play, show
+from book import Page, play
 from hosts import until
 from steps import edit, healthy, sql
 
-PAGE = Page("operate/settings-file.md")
+PAGE = Page("operate/settings.md")
 FILE, SECRETS = "/etc/matriarch/settings.yml", "/run/secrets/matriarch"
 
 
@@ -23,7 +23,7 @@ def run(members):
     def listed():
         return " ".join(members[0].run("matriarchctl list").split())
 
-    text = PAGE.file("work_mem")
+    text = PAGE.file("max_connections: 120")
     for host in members:
         host.write(FILE, text)
         host.run(f"install -d -o postgres {SECRETS}; cp -p /etc/matriarch/passwords/replication {SECRETS}")
@@ -36,7 +36,6 @@ def run(members):
 
     leader.write(FILE, text.replace("120", "130") + "databases: {maps: {extensions: [postgis]}}\n")
     until("the refusal", lambda: "postgis is not installed" in listed())
-    show(leader, PAGE.block("matriarchctl list"), repeat=True)
     assert "130" not in leader.run("matriarchctl show-config")
 
     sql(leader, "create role heir")

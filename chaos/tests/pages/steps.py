@@ -101,12 +101,13 @@ def new_cluster(machine, is_shown=False):
 
 
 def two_users(members):
-    """Installing: two users. Both have the password "a long password"."""
-    printed = show(members[0], install.block("hash-password"), typed="a long password\n")
+    """Two administrators. Both have the password "a long password"."""
+    security = Page("operate/security.md")
+    printed = show(members[0], security.block("hash-password"), typed="a long password\n")
     hashed = re.search(r"\$argon2[^\s\"']+", printed)
     for host in members:
-        edit(host, re.sub(r'\$argon2[^"]+', hashed[0], install.file("alice:")))
-        play(host, install.command("systemctl reload"))
+        edit(host, re.sub(r'\$argon2[^"]+', hashed[0], security.file("alice:")))
+        play(host, security.command("systemctl reload"))
         until("the new users", lambda: host.run("curl -fs -u 'bob:a long password' localhost:8008/login"))
 
 

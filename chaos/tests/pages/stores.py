@@ -6,9 +6,8 @@ import yaml
 
 import changes
 import settings_file
-from book import Page, play, show
+from book import Page, play
 from hosts import until
-from outputs import TABLE
 from steps import DATA, FILE, edit, healthy, make_leader, merge, new_cluster, sql, start_etcd, start_service
 
 
@@ -16,11 +15,11 @@ def run(machine):
     members = n1, n2, n3 = new_cluster(machine)
     changes.run(members)
     settings_file.run(members)
-    moving, store, standby = Page("operate/moving.md"), Page("concepts/store.md"), Page("operate/standby.md")
+    store, standby = Page("operate/store.md"), Page("operate/sites.md")
     own = {"n1.yml": FILE}
-    dump, load = moving.block("# settings, history")
+    dump, load = store.block("# settings, history")
     play(n1, dump, fill=own)
-    stop, witness, load_beside = moving.block("witness")
+    stop, witness, load_beside = store.block("witness")
     for host in reversed(healthy(members)):
         play(host, stop)
     in_background = f"{FILE} > witness.log 2>&1 &"
@@ -42,35 +41,35 @@ def run(machine):
     etcd3 = start_etcd(machine)
     leader, *replicas = healthy(members)
     started = sql(leader, "select pg_postmaster_start_time()")
-    play(n1, moving.block("cp n1.yml"), fill=own)
+    play(n1, store.block("cp n1.yml"), fill=own)
     for host in members:
         edit(host, {"raft": None, "etcd3": etcd3})
     n1.run("rm records.json")
-    show(n1, moving.block("store dump --close"), fill=own)
+    play(n1, store.block("store dump --close"), "were written", fill=own)
     # Go back before it is finished, and then forward again.
-    play(n1, moving.block("old.yml store load"))
+    play(n1, store.block("old.yml store load"))
     n1.run("rm records.json")
     until("the leader", lambda: "Leader" in n1.run("matriarchctl -c old.yml list"))
-    play(n1, moving.block("store dump --close")[1:], fill=own)
+    play(n1, store.block("store dump --close")[1:], fill=own)
     for host in [leader, *replicas]:
-        play(host, moving.block("systemctl restart"))
+        play(host, store.block("systemctl restart"))
     until("a complete list", lambda: len(re.findall("streaming|Leader", n1.run("matriarchctl list"))) == 3)
-    show(n1, moving.block("resume --wait"), "Leader", omit=TABLE + "|^Health|^- ", fill=own)
+    play(n1, store.block("resume --wait"), "Leader", fill=own)
     assert sql(healthy(members)[0], "select pg_postmaster_start_time()") == started, "Postgres was restarted"
-    show(n1, Page("operate/fleet.md").block("list --all"), repeat=True)
+    play(n1, Page("operate/monitoring.md").block("list --all"), "0 down")
 
     n1.run("rm records.json; matriarchctl store dump records.json")
     for host in [*replicas, leader]:
         play(host, store.command("systemctl stop"))
-    play(n1, moving.command("remove CLUSTER"), typed="main\nYes I am aware\n")
-    play(n1, moving.command("matriarchctl store load records.json"))
+    play(n1, store.command("remove CLUSTER"), typed="main\nYes I am aware\n")
+    play(n1, store.command("matriarchctl store load records.json"))
     start_service([leader, *replicas])
     sites(machine, members, standby)
 
 
 def sites(machine, members, page):
     first = members[0]
-    show(first, page.block("slots.site2"))
+    play(first, page.block("slots.site2"), "Configuration changed")
     left_out = {"slots": None, "synchronous_mode_strict": None}
     settings = merge(yaml.safe_load(first.run("matriarchctl show-config")), left_out)
     (other,) = machine.boot(far=11)

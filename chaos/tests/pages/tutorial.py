@@ -48,7 +48,7 @@ def run(machine):
     show(host, page.block("sleep 12")[-1], user="reader", repeat=True, fill={"sleep 12; ": ""})
     typed("tail -4")
     settled()
-    shown("why", "nothing", repeat=True)
+    typed("why", "nothing")
     typed("max_connections", "Success")
     settled()
     typed("[h]aproxy -D")

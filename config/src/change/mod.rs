@@ -1,5 +1,5 @@
 //! Finds the parts of a change of the cluster's settings that the members would not use as they are written
-//! (docs/src/decisions/0181-one-way-for-changes.md).
+//! (docs/src/design.md#settings).
 
 pub mod difference;
 pub mod edit;

@@ -1,5 +1,5 @@
 //! The part of the two leaders in `switchover --to-cluster`. Each step starts from the settings and from what the
-//! servers answer, so the next leader of either cluster can make it (docs/src/decisions/0160-partner-cluster.md).
+//! servers answer, so the next leader of either cluster can make it (docs/src/design.md#partner-cluster).
 //!
 //! ```text
 //! matriarchctl      demotes the cluster, and records the switchover in the same write

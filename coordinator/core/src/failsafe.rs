@@ -1,7 +1,7 @@
 //! Failsafe mode: a leader that lost the store continues while a majority of the members agrees.
 //! One writer remains: the leader stops in [`keep_primary`] before it loses its majority, and the next
 //! leader needs the votes of so many members in [`ask_for_votes`] that one of them is in each majority.
-//! No member gives both at a time (docs/src/decisions/0101-majority-without-the-store.md).
+//! No member gives both at a time (docs/src/protocol.md#failsafe-mode).
 
 pub mod voter;
 

@@ -1,4 +1,4 @@
-//! Decides what an unfit member may do (docs/src/decisions/0166-fitness.md).
+//! Decides what an unfit member may do (docs/src/design.md#fitness).
 //!
 //! Among members with the same WAL, a fit one leads. An unfit one with more WAL leads, and then hands over. With
 //! another collation or lost data it must not write, so it holds the lease as a standby until a fit member has its WAL.

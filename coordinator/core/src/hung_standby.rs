@@ -1,6 +1,6 @@
 //! Kills a standby whose disk hangs during a failover. It can neither be promoted nor change its upstream, and
 //! other members would wait for both. A killed server confirms no more commits, so it votes with its final
-//! position (docs/src/decisions/0151-judge-by-progress.md).
+//! position (docs/src/design.md#progress).
 
 use core::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Decides for a member whose data are of a major version that the cluster has left, or may leave at any moment. Such a
-//! server neither leads nor votes nor serves reads (docs/src/decisions/0157-major-upgrade.md).
+//! server neither leads nor votes nor serves reads (docs/src/design.md#major-upgrade).
 
 use alloc::string::ToString;
 

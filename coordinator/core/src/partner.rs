@@ -1,5 +1,5 @@
 //! The partner cluster takes over if this one is lost. They share no lease, so this cluster asks the partner before it
-//! takes writes, and follows it if it leads (docs/src/decisions/0160-partner-cluster.md).
+//! takes writes, and follows it if it leads (docs/src/design.md#partner-cluster).
 
 use alloc::string::String;
 use core::time::Duration;

@@ -1,5 +1,5 @@
 //! The rules of the read lease: a leader that can be replaced early answers a statement only if it was certain to
-//! lead a moment before (S8, docs/src/concepts/lease.md).
+//! lead a moment before (S8, docs/src/concepts/failover.md).
 //!
 //! Each of these proves that no later leader had begun its promotion when the question was sent:
 //! - The store shows the leader key of this epoch.

@@ -1,4 +1,4 @@
-//! Compares the sites of members (docs/src/decisions/0159-sites.md).
+//! Compares the sites of members (docs/src/protocol.md#who-may-confirm-a-commit).
 
 use matriarch_config::{CrossSite, NodeName};
 use matriarch_dcs::ClusterView;

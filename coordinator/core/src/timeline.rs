@@ -1,6 +1,6 @@
 //! Chooses the timeline number for the next promotion. It is higher than all known numbers, and
 //! reserved together with the leader key, so that two leaders never create the same timeline
-//! (docs/src/decisions/0019-timeline-numbers.md).
+//! (docs/src/protocol.md#who-may-lead).
 //!
 //! The number works like a term of Raft: it only grows, it is written with the leader key, each node
 //! keeps the highest on its disk, and each answer carries it. So a member that reports a higher number

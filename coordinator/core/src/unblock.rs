@@ -1,4 +1,4 @@
-//! Ends what blocks the local server while the cluster waits for it (docs/src/decisions/0151-judge-by-progress.md).
+//! Ends what blocks the local server while the cluster waits for it (docs/src/design.md#progress).
 //! These steps come last in a decision, and are also taken while a job runs.
 
 use core::time::Duration;

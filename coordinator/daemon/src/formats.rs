@@ -1,4 +1,4 @@
-//! Reads the files that version 0.1.0 wrote (docs/src/reference/compatibility.md).
+//! Reads the files that version 0.1.0 wrote (docs/src/reference/systems.md).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -40,6 +40,12 @@ fn the_files_of_the_last_release_are_read() {
     keeps_all_values::<matriarch_services::backup::saved_settings::SavedSettings>("backup-settings.json");
     let audit = matriarch_api::audit::verify(&sample("audit"), None);
     assert_eq!((audit.acts.len(), audit.breaks.len()), (2, 0));
+}
+
+#[test]
+fn the_formats_since_then_are_read() {
+    keeps_all_values::<matriarch_api::change::log::ChangeLog>("../0.2.0/changes.json");
+    keeps_all_values::<matriarch_node::jobs::pages::PageRecord>("../0.2.0/pages.json");
 }
 
 #[test]

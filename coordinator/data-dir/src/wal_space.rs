@@ -1,5 +1,5 @@
-//! Makes room on the volume of `pg_wal` (docs/src/decisions/0167-wal-budget.md). A file keeps a reserve there, because
-//! a promotion and a recovery must write WAL before any can be removed.
+//! Makes room on the volume of `pg_wal` (docs/src/concepts/slots.md#member-slots). A file keeps a reserve there,
+//! because a promotion and a recovery must write WAL before any can be removed.
 
 use std::fs::{
     OpenOptions, {self},

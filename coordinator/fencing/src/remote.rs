@@ -1,5 +1,5 @@
 //! The messages between a standby and the fencer of the leader. Each is one UDP packet of a fixed
-//! size, signed with HMAC-SHA256 (docs/src/decisions/0102-remote-fencing.md).
+//! size, signed with HMAC-SHA256 (docs/src/protocol.md#what-stops-an-old-primary).
 
 use std::time::Duration;
 

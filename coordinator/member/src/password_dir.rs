@@ -1,5 +1,5 @@
 //! Changes the passwords of the cluster to those in `matriarch.password_dir`, such as a mounted Secret. The members go
-//! on with their own files until the leader has made the change (docs/src/decisions/0174-settings-file.md).
+//! on with their own files until the leader has made the change (docs/src/design.md#settings).
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! Notices that glibc or ICU was replaced since the server last started. Only a running server can tell if that changes
-//! a collation in use, and a primary would take writes meanwhile (docs/src/decisions/0166-fitness.md).
+//! a collation in use, and a primary would take writes meanwhile (docs/src/design.md#fitness).
 
 use std::io;
 use std::time::Duration;

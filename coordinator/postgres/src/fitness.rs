@@ -1,4 +1,4 @@
-//! Finds what keeps a running server from using its data (docs/src/decisions/0166-fitness.md).
+//! Finds what keeps a running server from using its data (docs/src/design.md#fitness).
 
 use std::collections::BTreeSet;
 use std::io;

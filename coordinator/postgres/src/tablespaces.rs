@@ -3,7 +3,7 @@
 //! rows on the standbys (chaos/findings/postgres-empty-tablespace.sh).
 //!
 //! The same holds for a volume that was restored from a snapshot without the others. Postgres does not notice that, so
-//! the tablespaces of a running server get marks (docs/src/decisions/0161-tablespace-marks.md).
+//! the tablespaces of a running server get marks (docs/src/design.md#damage).
 
 use std::fs::{self, File};
 use std::io;

@@ -1,5 +1,5 @@
 //! Finds the blocks that a server has in memory, and reads such blocks into the kernel's cache of another one. Postgres
-//! takes no part in the second half, so replay never waits for it (docs/src/concepts/warm-standbys.md).
+//! takes no part in the second half, so replay never waits for it (docs/src/concepts/failover.md#warm-standbys).
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Applies `matriarch.settings_file` to the cluster (docs/src/decisions/0174-settings-file.md).
+//! Applies `matriarch.settings_file` to the cluster (docs/src/design.md#settings).
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

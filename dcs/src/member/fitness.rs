@@ -1,4 +1,4 @@
-//! Why a member is useless or harmful although it has all WAL (docs/src/decisions/0166-fitness.md).
+//! Why a member is useless or harmful although it has all WAL (docs/src/design.md#fitness).
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! The only way to a free lease: one table of checks, and one function that takes the lease if none
 //! objects. A check applies to every candidacy, unless its row says why not
-//! (docs/src/decisions/0140-one-table-of-checks.md).
+//! (docs/src/protocol.md#who-may-lead).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
 //! Notices that the disk of the last leader was put back from a snapshot. The last leader needs no votes,
 //! because it has all WAL. So before it takes writes again, it compares its WAL with that of the members, and with
 //! the position that it has published itself. More WAL of its timeline proves that this is an old copy
-//! (docs/src/decisions/0152-compare-wal-before-a-start.md).
+//! (docs/src/protocol.md#who-may-lead).
 
 use core::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Replaces a leader whose daemon is stopped or gone, without waiting for the end of its lease. Its
 //! fencer kills Postgres and confirms this. Then the leader key is deleted, and an election follows
-//! (docs/src/decisions/0102-remote-fencing.md).
+//! (docs/src/protocol.md#what-stops-an-old-primary).
 
 use core::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Replaces a leader whose host does not answer, without waiting for the end of its lease. Only
 //! with synchronous replication: the old leader can confirm no commit without its standbys, and
 //! `leader/may_promote.rs` waits until enough of them have left it
-//! (docs/src/decisions/0098-silent-leader.md).
+//! (docs/src/protocol.md#what-stops-an-old-primary).
 
 use alloc::borrow::Cow;
 use alloc::sync::Arc;

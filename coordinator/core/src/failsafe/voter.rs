@@ -1,6 +1,6 @@
 //! Decides who gets a promise or a vote of this member. A promise lets a leader continue without the
 //! store, and a vote lets a candidate replace it. No member gives both at the same time
-//! (docs/src/decisions/0101-majority-without-the-store.md). The daemon and the simulator run these rules.
+//! (docs/src/protocol.md#failsafe-mode). The daemon and the simulator run these rules.
 
 use core::fmt;
 use core::time::Duration;

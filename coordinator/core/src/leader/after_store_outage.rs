@@ -1,7 +1,7 @@
 //! Continues an epoch after a store outage: the primary became a standby in time, and the store
 //! still has this node's leader key. If nothing changed since, the server takes writes again on the
 //! same timeline, as after a crash (F72,
-//! docs/src/decisions/0090-after-a-store-outage.md).
+//! docs/src/design.md#progress).
 
 use matriarch_dcs::Epoch;
 

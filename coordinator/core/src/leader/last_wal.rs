@@ -1,6 +1,6 @@
 //! Fails over after a crash of Postgres, without the loss of a byte: the leader sends the WAL that a standby
 //! lacks, and releases the lease when that standby has replayed it. The old primary then follows without
-//! `pg_rewind` (docs/src/decisions/0153-last-wal.md).
+//! `pg_rewind` (docs/src/design.md#last-wal).
 
 use alloc::string::{String, ToString};
 use core::time::Duration;

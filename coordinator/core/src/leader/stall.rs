@@ -1,5 +1,5 @@
 //! Replaces a primary that answers queries but cannot commit: its disk hangs, or its port is closed for all
-//! other hosts (docs/src/decisions/0151-judge-by-progress.md). For standbys that confirm nothing, see
+//! other hosts (docs/src/design.md#progress). For standbys that confirm nothing, see
 //! `sync/standbys.rs`.
 
 use core::time::Duration;

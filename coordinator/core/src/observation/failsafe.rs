@@ -102,7 +102,7 @@ pub struct MemberPromise {
     /// How long it is valid. The member counts from the arrival of the question.
     pub span: Duration,
     /// True for an answer of Patroni, which forgets it in a restart
-    /// (docs/src/decisions/0015-failsafe-mode.md).
+    /// (docs/src/protocol.md#failsafe-mode).
     #[serde(default)]
     pub forgetful: bool,
 }

@@ -1,5 +1,5 @@
 //! Changes the certificates or the passwords. The leader makes the keyring of each step, the others fetch it, and the
-//! next step begins when all members use it (docs/src/decisions/0155-keyring.md).
+//! next step begins when all members use it (docs/src/design.md#secrets).
 //!
 //! After a failover the new leader goes on. A pause changes nothing. A cancel counts only in the first step, because
 //! the later ones take seconds and end with fewer valid secrets.

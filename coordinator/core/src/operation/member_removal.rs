@@ -1,5 +1,5 @@
 //! Removes a member. It leaves each quorum before it stops, so the cluster survives the loss of a host at any moment
-//! (docs/src/decisions/0162-leave-before-stopping.md).
+//! (docs/src/design.md#operations).
 //!
 //! After a failover the new leader goes on, unless it is that member. The member itself need not run. A pause or a
 //! cancel ends the removal before the member leaves the store, and it stays a member. So does a store that would lose

@@ -1,6 +1,6 @@
 //! Runs the operation of the cluster: long work with several phases, whose state is in the store.
 //! Each kind has one function that says what comes next. This file does what is the same for all
-//! kinds (docs/src/decisions/0142-operations.md).
+//! kinds (docs/src/design.md#operations).
 
 mod credentials;
 mod maintenance;

@@ -1,5 +1,5 @@
 //! Restores the cluster to another time, or takes that back. The leader replaces its data. The ordinary
-//! rules then promote them, and the other members follow (docs/src/decisions/0143-restore-as-an-operation.md).
+//! rules then promote them, and the other members follow (docs/src/design.md#backups).
 
 use alloc::format;
 use core::time::Duration;

@@ -1,4 +1,4 @@
-//! The phases of a major upgrade, and of its undo (docs/src/decisions/0157-major-upgrade.md).
+//! The phases of a major upgrade, and of its undo (docs/src/design.md#major-upgrade).
 //!
 //! All members build the new data directory beside the old one. Then one write to the store changes the version. Before
 //! that write, a failover, a pause, a cancel or any failure ends the operation, and the old data go on. After it,

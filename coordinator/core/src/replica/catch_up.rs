@@ -1,5 +1,5 @@
 //! The steps after streaming and `pg_rewind`, with `matriarch.catch_up`: the WAL of another member, a catch-up by
-//! pages, and a full copy (docs/src/decisions/0168-catch-up-by-pages.md). Also the repair of damaged pages.
+//! pages, and a full copy (docs/src/design.md#damage). Also the repair of damaged pages.
 
 use core::time::Duration;
 

@@ -1,5 +1,5 @@
 //! A standby that makes no progress beside a healthy leader gets the leader's files, whatever the cause
-//! (docs/src/decisions/0168-catch-up-by-pages.md).
+//! (docs/src/design.md#damage).
 //!
 //! A standby that gets no WAL at all only has an alarm. New files mend no password and no network.
 

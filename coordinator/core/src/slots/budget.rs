@@ -1,4 +1,4 @@
-//! Each slot that matriarch makes may keep only so much WAL (docs/src/decisions/0167-wal-budget.md).
+//! Each slot that matriarch makes may keep only so much WAL (docs/src/concepts/slots.md#member-slots).
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,7 @@
 //! Detects that the store was restored from an old backup, so its leader key and sync record are
 //! outdated (F74). Then only the last leader certainly has every acknowledged commit. This ends
 //! when a new leader has written a new sync record
-//! (docs/src/decisions/0021-store-restored-or-emptied.md).
+//! (docs/src/protocol.md#after-a-rollback-of-the-store).
 
 pub mod possible_leaders;
 

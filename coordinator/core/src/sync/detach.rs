@@ -1,6 +1,6 @@
 //! A standby may still replicate from the old leader because it cannot reach the store. The new
 //! leader then asks it directly to stop. This file decides if the standby does so, and what it
-//! reports to the new leader (docs/src/decisions/0087-quorum-votes.md).
+//! reports to the new leader (docs/src/protocol.md#who-may-lead).
 
 use core::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Lets a leader notice that its standbys have replaced it, although the store shows its key. The key
-//! then came back with a backup of the store (docs/src/decisions/0021-store-restored-or-emptied.md).
+//! then came back with a backup of the store (docs/src/protocol.md#after-a-rollback-of-the-store).
 //!
 //! Such a leader confirms no commit while it keeps its `synchronous_standby_names`, because these
 //! standbys have left it. So it asks the members before it changes that list. It asks after it has

@@ -1,6 +1,6 @@
 //! Finds the standbys that can acknowledge commits: they stream, and their confirmations advance. If there is
 //! none, a leader without strict mode gives them a moment to connect before it goes on alone
-//! (docs/src/decisions/0150-no-moment-without-a-second-copy.md).
+//! (docs/src/protocol.md#who-may-confirm-a-commit).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};

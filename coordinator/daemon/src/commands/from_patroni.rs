@@ -1,5 +1,5 @@
 //! `--generate-config --from-patroni`: prepares the move of a running cluster to the embedded store. It asks only
-//! Patroni's REST API, so it works with each of Patroni's stores (docs/src/decisions/0173-from-any-patroni.md).
+//! Patroni's REST API, so it works with each of Patroni's stores (docs/src/design.md#patroni).
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};

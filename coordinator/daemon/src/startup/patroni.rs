@@ -1,5 +1,5 @@
 //! Keeps the first daemon after Patroni from founding a second cluster beside members that it cannot see
-//! (docs/src/decisions/0173-from-any-patroni.md).
+//! (docs/src/design.md#patroni).
 
 use std::time::Duration;
 

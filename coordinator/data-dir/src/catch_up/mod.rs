@@ -1,5 +1,5 @@
 //! Turns the data directory of a stopped server into a base backup of another one, in place. Only what differs is
-//! fetched (docs/src/decisions/0168-catch-up-by-pages.md).
+//! fetched (docs/src/design.md#damage).
 
 mod batch;
 mod layout;

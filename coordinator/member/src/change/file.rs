@@ -1,4 +1,4 @@
-//! Applies a settings file, and says what has become of one (docs/src/decisions/0174-settings-file.md).
+//! Applies a settings file, and says what has become of one (docs/src/design.md#settings).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

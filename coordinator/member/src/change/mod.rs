@@ -1,5 +1,5 @@
 //! The one way of a change on a member: all members check it, one writes it, and each confirms it
-//! (docs/src/decisions/0181-one-way-for-changes.md).
+//! (docs/src/design.md#settings).
 
 pub mod file;
 pub mod lock_out;

@@ -1,5 +1,5 @@
 //! The settings that belong to one cluster, so that a copy of its data must not get them
-//! (docs/src/decisions/0163-copy-or-replacement.md).
+//! (docs/src/design.md#backups).
 
 use std::collections::BTreeSet;
 

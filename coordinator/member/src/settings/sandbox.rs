@@ -1,5 +1,5 @@
 //! What scratch servers must not reach: restored copies, drills, and the rehearsal of an upgrade
-//! (docs/src/decisions/0149-confined-copy.md).
+//! (docs/src/design.md#sandbox).
 
 use std::io;
 use std::path::PathBuf;

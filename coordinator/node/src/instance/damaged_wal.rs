@@ -1,5 +1,5 @@
 //! Keeps a standby with damaged WAL from a promotion. Postgres reports and confirms WAL without checking it, and a
-//! promotion ends at the first invalid record, without an error (docs/src/decisions/0153-last-wal.md).
+//! promotion ends at the first invalid record, without an error (docs/src/design.md#last-wal).
 
 use std::fmt::Display;
 use std::time::Duration;

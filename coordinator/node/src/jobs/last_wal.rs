@@ -1,5 +1,5 @@
 //! Sends the last WAL of a stopped primary to a standby. `node/last_wal.rs` receives it
-//! (docs/src/decisions/0153-last-wal.md).
+//! (docs/src/design.md#last-wal).
 
 use std::time::Duration;
 

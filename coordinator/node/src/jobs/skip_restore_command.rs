@@ -1,4 +1,4 @@
-//! Keeps a failover from waiting for the archive (docs/src/decisions/0131-backups.md). Postgres asks it for several
+//! Keeps a failover from waiting for the archive (docs/src/design.md#backups). Postgres asks it for several
 //! files that do not exist, one after the other. While the archive is skipped, `restore_command` fails at once.
 //!
 //! For the archive of the section `backup`, a promotion asks for all these files at the same time. An operator's

@@ -1,5 +1,5 @@
 //! Passes the keyring from one member to another. Each side proves its own key, so this needs neither a password nor a
-//! certificate: the caller may have missed a change of both (docs/src/decisions/0164-member-keys.md).
+//! certificate: the caller may have missed a change of both (docs/src/design.md#secrets).
 //!
 //! ```text
 //! GET /matriarch/keyring?request=…   Noise IK: e, es, s, ss, the lowest revision that the caller wants

@@ -1,4 +1,4 @@
-//! The key of this member, and the public keys of the others (docs/src/decisions/0164-member-keys.md).
+//! The key of this member, and the public keys of the others (docs/src/design.md#secrets).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! The certificate authority and the shared passwords of a cluster (docs/src/decisions/0155-keyring.md). The main loop
+//! The certificate authority and the shared passwords of a cluster (docs/src/design.md#secrets). The main loop
 //! uses these parts in `node/keyring.rs`.
 
 pub mod authority;

@@ -1,5 +1,5 @@
 //! Brings new passwords and a new authority to the partner cluster. Each leader reads the keyrings of the other cluster
-//! as its superuser, over a connection that is verified and encrypted (docs/src/decisions/0160-partner-cluster.md).
+//! as its superuser, over a connection that is verified and encrypted (docs/src/design.md#partner-cluster).
 //!
 //! The cluster that takes writes changes the roles only when the other one knows the new passwords. So the standby
 //! cluster can be promoted at each moment.

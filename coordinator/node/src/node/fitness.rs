@@ -1,4 +1,4 @@
-//! Measures the fitness of this member beside the main loop (docs/src/decisions/0166-fitness.md).
+//! Measures the fitness of this member beside the main loop (docs/src/design.md#fitness).
 //!
 //! A new server has all its databases examined at once. After that it is one at a time, because each needs a session.
 
@@ -147,14 +147,17 @@ impl Node {
         let (postmaster, has_session) = (instance.postmaster(), instance.session().is_some());
         let is_ready = has_session || instance.disk().last_result().is_some_and(|found| found.is_ready);
         let is_primary = instance.known_status().is_some_and(|status| !status.in_recovery);
-        let has_fit_member = view.is_some_and(|view| {
-            let mut others = view.members.iter().filter(|(name, _)| *name != me).map(|(_, member)| member);
-            others.any(|member| member.is_running() && member.tags.may_lead() && member.unfit.is_none())
-        });
+        let has_candidate_with = |defect: Option<Defect>| {
+            let mut others = view.into_iter().flat_map(|view| peers::running(view, me));
+            is_primary
+                && !self.config.settings.cluster.pause
+                && others.any(|(_, it)| it.tags.may_lead() && it.unfit.as_ref().map(|it| it.defect) == defect)
+        };
         let situation = postmaster.as_ref().filter(|_| is_ready).map(|postmaster| Situation {
             postmaster: postmaster.pid(),
             is_primary,
-            has_successor: is_primary && has_fit_member && !self.config.settings.cluster.pause,
+            has_successor: has_candidate_with(None),
+            awaits_successor: has_candidate_with(Some(Defect::Unverified)),
             peers: view.map_or(0, |view| peers::running(view, me).count()),
             is_alone: view.is_some_and(|view| view.members.keys().all(|name| name == me)),
             has_leader: view.is_some_and(|view| view.leader.is_some()),

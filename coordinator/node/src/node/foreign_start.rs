@@ -1,5 +1,5 @@
 //! Decides when other programs may start this member's server only as a standby
-//! (docs/src/decisions/0156-day-two.md), and completes their shutdowns.
+//! (docs/src/operate/install.md#uninstall), and completes their shutdowns.
 
 use std::path::Path;
 use std::time::Duration;

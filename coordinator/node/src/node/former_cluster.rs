@@ -80,3 +80,15 @@ impl FormerCluster {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sample_of_its_format_is_read() {
+        let sample = include_str!("../../../../chaos/tests/formats/0.2.0/former-cluster.json");
+        let read: Membership = serde_json::from_str(sample).unwrap();
+        assert_eq!(read, Membership { scope: "main".to_owned(), method: None });
+    }
+}

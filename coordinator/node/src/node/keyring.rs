@@ -1,6 +1,6 @@
 //! Keeps the keyring of this node: fetches a newer one, makes the steps of a change on the leader, and renews the
 //! certificate. One piece of work runs at a time, beside the jobs, so it never delays a failover
-//! (docs/src/decisions/0155-keyring.md).
+//! (docs/src/design.md#secrets).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

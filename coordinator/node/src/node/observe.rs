@@ -222,7 +222,7 @@ impl Node {
     }
 
     /// Returns true if all members can see that this node is paused. Until then its lease deadlines
-    /// apply (docs/src/concepts/lease.md).
+    /// apply (docs/src/concepts/failover.md).
     pub(crate) fn pause_is_published(&mut self) -> bool {
         let view = self.store.watched.borrow().view.clone();
         let listed = view.as_ref().and_then(|view| view.members.get(&self.config.settings.node.name));

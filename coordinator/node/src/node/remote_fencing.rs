@@ -1,6 +1,6 @@
 //! Remote fencing: a standby asks the fencer of the leader if its daemon is stopped or gone, and has
 //! Postgres killed there. The leader lets its fencer answer
-//! (docs/src/decisions/0102-remote-fencing.md).
+//! (docs/src/protocol.md#what-stops-an-old-primary).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Runs `pg_upgrade --link`, and what must come before and after it (docs/src/decisions/0157-major-upgrade.md).
+//! Runs `pg_upgrade --link`, and what must come before and after it (docs/src/design.md#major-upgrade).
 
 pub mod bundle;
 pub mod carried;

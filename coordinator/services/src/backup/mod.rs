@@ -1,5 +1,5 @@
 //! Makes, verifies and restores backups. Only the leader does this, so the leader key is the lock
-//! (docs/src/decisions/0131-backups.md).
+//! (docs/src/design.md#backups).
 
 mod archive_gaps;
 pub mod archive_gate;

@@ -1,4 +1,4 @@
-//! The mark with which one cluster owns a repository (docs/src/decisions/0163-copy-or-replacement.md).
+//! The mark with which one cluster owns a repository (docs/src/design.md#backups).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -93,6 +93,15 @@ impl OwnerMark {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_sample_of_its_format_is_read() {
+        let sample = include_str!("../../../../chaos/tests/formats/0.2.0/owner.json");
+        assert_eq!(
+            serde_json::to_string(&serde_json::from_str::<OwnerMark>(sample).unwrap()).unwrap(),
+            sample
+        );
+    }
 
     #[test]
     fn a_cluster_is_known_by_any_of_its_addresses() {

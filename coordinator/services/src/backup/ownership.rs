@@ -1,4 +1,4 @@
-//! A repository has one owner, and only its hosts write there (docs/src/decisions/0163-copy-or-replacement.md).
+//! A repository has one owner, and only its hosts write there (docs/src/design.md#backups).
 
 use std::io::ErrorKind;
 use std::time::Duration;

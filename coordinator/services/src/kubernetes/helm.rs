@@ -1,4 +1,4 @@
-//! Lets Helm hear the verdict on its values (docs/src/decisions/0175-helm-chart.md). A hook puts them into the
+//! Lets Helm hear the verdict on its values (docs/src/design.md#kubernetes). A hook puts them into the
 //! ConfigMap `SET-proposal`, its Job adds the phase, and the leader writes its verdict there.
 
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! Points the Services of a StatefulSet at the right pods, and removes the members that were scaled down. No election
-//! depends on the Kubernetes API (docs/src/decisions/0158-kubernetes.md).
+//! depends on the Kubernetes API (docs/src/design.md#kubernetes).
 
 pub mod helm;
 pub mod secrets;

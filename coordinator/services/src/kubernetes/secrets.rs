@@ -1,5 +1,5 @@
 //! Completes the Secrets of the Helm chart, which has no random passwords so that each render is the same
-//! (docs/src/decisions/0175-helm-chart.md).
+//! (docs/src/design.md#kubernetes).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

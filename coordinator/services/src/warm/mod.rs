@@ -1,5 +1,5 @@
 //! Lets a standby take over at full speed: it keeps the leader's working set in its cache, and knows the tables that
-//! wait for autovacuum (docs/src/concepts/warm-standbys.md).
+//! wait for autovacuum (docs/src/concepts/failover.md#warm-standbys).
 //!
 //! The leader describes both when a standby asks (`leader`). The standby reads the blocks (`standby`), and processes
 //! the tables after its promotion (`vacuum`).

@@ -1,7 +1,7 @@
 //! Finds etcd servers with DNS SRV records (`srv`, `srv_suffix`), with the same names and order as
 //! Patroni: `_etcd-client-ssl._tcp.<domain>`, then `-client`, `-ssl` and none. `-ssl` means TLS.
 //! The system's resolver cannot read SRV records, so this file asks the name servers. `simple-dns`
-//! writes and reads the messages (docs/src/decisions/0146-srv-records.md).
+//! writes and reads the messages (docs/src/design.md#patroni).
 
 use std::cmp::Reverse;
 use std::io;

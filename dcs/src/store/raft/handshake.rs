@@ -1,5 +1,5 @@
 //! The handshake of the Raft store: `Noise_NNpsk2_25519_ChaChaPoly_SHA256`, with the key of the
-//! password as the pre-shared key (docs/src/decisions/0145-noise.md).
+//! password as the pre-shared key (docs/src/design.md#embedded-store).
 //!
 //! ```text
 //! server -> client   preamble, e

@@ -1,5 +1,5 @@
 //! Lets a witness vote and carry the log, but neither read nor write the records
-//! (docs/src/decisions/0165-witness-password.md).
+//! (docs/src/design.md#embedded-store).
 //!
 //! A witness must be able to lead: after a failure, it may be the only one with the last entries. So the members seal
 //! each value that they send to it, and accept from it only values that one of them has sealed.

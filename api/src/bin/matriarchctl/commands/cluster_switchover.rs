@@ -1,5 +1,5 @@
 //! `pair-cluster` makes a cluster and its standby cluster partners. With `switchover --to-cluster` they change places:
-//! this command begins that, and the two leaders finish it (docs/src/decisions/0160-partner-cluster.md).
+//! this command begins that, and the two leaders finish it (docs/src/design.md#partner-cluster).
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -103,7 +103,7 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
 pub fn note_kept_store_password<'a>(mut members: impl Iterator<Item = &'a StoreMember>) {
     if members.any(StoreMember::needs_store_password_by_hand) {
         note(
-            "raft.password is unchanged, because a witness uses it or does not answer: see Choosing a store in the \
+            "raft.password is unchanged, because a witness uses it or does not answer: see The store in the \
              manual",
         );
     }

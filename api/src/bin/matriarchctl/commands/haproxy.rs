@@ -18,7 +18,7 @@ use crate::commands::list;
 use crate::output::prompt::note;
 use crate::output::report;
 
-/// These times were measured as best for a switchover and a failover (docs/src/operate/haproxy.md).
+/// These times were measured as best for a switchover and a failover (docs/src/operate/proxies.md).
 const DEFAULTS: &str = "\
 defaults
     mode tcp

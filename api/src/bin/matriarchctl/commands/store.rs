@@ -127,7 +127,7 @@ pub async fn store(settings: &CtlSettings, verb: &StoreCommand) -> anyhow::Resul
             }
             say(format!(
                 "{} is no longer a member. Stop it, and take it out of raft.partner_addrs everywhere. Its host still knows the \
-                 password of the store and the secret of the members: if others may use that host, change raft.password (see Choosing a store in the manual), and then run matriarchctl store new-secret",
+                 password of the store and the secret of the members: if others may use that host, change raft.password (see The store in the manual), and then run matriarchctl store new-secret",
                 found.address
             ))
         }

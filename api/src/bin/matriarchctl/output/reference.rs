@@ -47,11 +47,18 @@ line of `--timestamp` before it. A cluster that is not in the store has no rows.
 the last result, with all values as text.
 
 Questions are still asked, on standard error. Add `--force` where a command has it.
+Without a `CLUSTER`, a command uses the scope of the configuration file.
 ";
+
+/// The rows that `HEAD` explains for all commands.
+const COMMON: [&str; 2] = [
+    "| `-f, --format FORMAT` | Output format (one of `text`, `json`; default `text`) |",
+    "| `CLUSTER` | The cluster [default: scope of the configuration file] |",
+];
 
 fn page() -> String {
     let command = report::with_option(CtlArgs::command());
-    let mut page = format!("{HEAD}\n## Options before the command\n\n");
+    let mut page = format!("{HEAD}\n## Options before the command\n");
     options(&command, &mut page);
     for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {
         // `audit` also runs without a subcommand, `store` does not.
@@ -70,12 +77,12 @@ fn section(command: &Command, name: &str, page: &mut String) {
     // The second line of a usage is indented to the width of its title.
     let usage = usage.render_usage().to_string().replace("Usage: ", "").replace("\n       ", "\n");
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    let _ = write!(page, "\n## {name}\n\n{about}.\n\n```text\n{usage}\n```\n\n");
+    let _ = write!(page, "\n## {name}\n\n{about}.\n\n```text\n{usage}\n```\n");
     options(command, page);
 }
 
 fn options(command: &Command, page: &mut String) {
-    page.push_str("| option | meaning |\n|---|---|\n");
+    let mut rows = Vec::new();
     let shown = |arg: &&Arg| !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "version");
     for arg in command.get_arguments().filter(shown) {
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default().replace('\n', " ");
@@ -93,7 +100,11 @@ fn options(command: &Command, page: &mut String) {
             notes.push(format!("or variable `{}`", variable.to_string_lossy()));
         }
         let notes = if notes.is_empty() { String::new() } else { format!(" ({})", notes.join("; ")) };
-        let _ = writeln!(page, "| {} | {}{} |", label(arg), cell(&help), cell(&notes));
+        rows.push(format!("| {} | {}{} |", label(arg), cell(&help), cell(&notes)));
+    }
+    rows.retain(|row| !COMMON.contains(&row.as_str()));
+    if !rows.is_empty() {
+        let _ = writeln!(page, "\n| option | meaning |\n|---|---|\n{}", rows.join("\n"));
     }
 }
 

@@ -1,5 +1,5 @@
 //! The lease firewall: the kernel closes the port of Postgres at the end of the lease, even if the
-//! daemon and the fencer are frozen (docs/src/decisions/0099-lease-firewall.md). The rules need an
+//! daemon and the fencer are frozen (docs/src/protocol.md#what-stops-an-old-primary). The rules need an
 //! element with a timeout, and each new deadline of the fencer renews it.
 //!
 //! A separate thread talks to the kernel, because a program that loads many rules can block it.

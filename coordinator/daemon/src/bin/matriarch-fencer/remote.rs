@@ -1,6 +1,6 @@
 //! Answers standbys over the network: is the daemon stopped or gone, and has Postgres ended? It lets
 //! them have Postgres killed only after the daemon was absent for a while
-//! (docs/src/decisions/0102-remote-fencing.md).
+//! (docs/src/protocol.md#what-stops-an-old-primary).
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Maintains the kernel's watchdog, a device that resets the host if it gets no pings. It is pinged
-//! only if its timeout ends before the lease deadline (docs/src/concepts/lease.md). So if the
+//! only if its timeout ends before the lease deadline (docs/src/concepts/failover.md). So if the
 //! fencer hangs, the host is reset in time.
 
 use std::fs::{File, OpenOptions};

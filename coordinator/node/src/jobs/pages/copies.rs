@@ -1,4 +1,4 @@
-//! Looks for good copies of pages on the other members (docs/src/decisions/0169-damaged-pages.md).
+//! Looks for good copies of pages on the other members (docs/src/design.md#damage).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Verifies the files of this member beside the main loop, and keeps the list of the damage
-//! (docs/src/decisions/0169-damaged-pages.md). `repair.rs` replaces damaged pages, and a catch-up all else.
+//! (docs/src/design.md#damage). `repair.rs` replaces damaged pages, and a catch-up all else.
 //!
 //! The work is done in rounds of a few seconds, so that each has the present view of the cluster.
 
@@ -137,6 +137,9 @@ impl PageVerifier {
             {
                 record.hold_statements();
             }
+            if record.is_damage_holding() && situation.is_some_and(|it| it.awaits_successor) {
+                record.hold_statements();
+            }
             if errors.bad_page || errors.odd_file {
                 record.comparison.request_after_error();
             }
@@ -166,14 +169,16 @@ impl PageVerifier {
 
     /// True if statements have waited too long for the scan. Their sessions are then ended, with the reason.
     pub fn refuses_statements(&self) -> bool {
-        self.record.borrow().is_scan_holding() && !self.gate.is_early()
+        let record = self.record.borrow();
+        let is_long =
+            record.is_scan_holding() || (record.is_damage_holding() && self.gate.awaits_successor());
+        is_long && !self.gate.is_early()
     }
 
     /// True while a statement could read wrong rows, and that will end by itself.
     pub fn holds_statements(&self) -> bool {
         let record = self.record.borrow();
-        let is_damaged = record.has_lost_data() || !record.damaged.is_empty();
-        self.is_gate_closed || record.is_scan_holding() || (is_damaged && Moment::now() < record.hold_until)
+        self.is_gate_closed || record.is_scan_holding() || record.is_damage_holding()
     }
 
     /// Returns true if the next round should begin. Without a session it needs another member.

@@ -1,4 +1,4 @@
-//! Lets the other members vote on the suspects. The majority is right (docs/src/decisions/0169-damaged-pages.md).
+//! Lets the other members vote on the suspects. The majority is right (docs/src/design.md#damage).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

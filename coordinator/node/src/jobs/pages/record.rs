@@ -198,6 +198,10 @@ impl PageRecord {
         self.is_scan_awaited && self.scan.is_some() && self.error.is_none()
     }
 
+    pub(super) fn is_damage_holding(&self) -> bool {
+        (self.has_lost_data() || !self.damaged.is_empty()) && Moment::now() < self.hold_until
+    }
+
     pub(super) fn hold_statements(&mut self) {
         self.hold_until = Moment::now() + HOLD_TIME;
     }

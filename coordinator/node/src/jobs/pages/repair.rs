@@ -1,5 +1,5 @@
 //! Stops this standby, replaces its damaged pages with good ones of other members, and starts it again
-//! (docs/src/decisions/0169-damaged-pages.md).
+//! (docs/src/design.md#damage).
 
 use std::time::Duration;
 

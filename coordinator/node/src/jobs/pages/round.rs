@@ -59,7 +59,7 @@ pub(super) async fn run(mut context: JobContext, backups: &BackupCatalog) {
     }
     update(&context, |record| record.error = error);
     let obstacle = context.pages.borrow().obstacle.clone();
-    context.problems.note(Kind::FindRepair, obstacle, "see the page \"Damaged pages\"");
+    context.problems.note(Kind::FindRepair, obstacle, "see the page \"Damaged pages and unfit members\"");
     let shared = context.pages.borrow().shared_damage.clone();
     context.problems.note(Kind::LostRows, shared, shared_damage::WAY_OUT);
     let quarantine = context.settings.node.matriarch.quarantine_dir.clone();

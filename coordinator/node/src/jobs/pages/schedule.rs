@@ -81,6 +81,8 @@ pub struct Situation {
     pub is_alone: bool,
     /// True if it is a primary, and could hand over to a fit member.
     pub has_successor: bool,
+    /// True if it is a primary, and another member will be fit when its scan has ended.
+    pub awaits_successor: bool,
     /// True if a member holds the leader lease.
     pub has_leader: bool,
     /// True if that member has found damage. With two members, it may be here.
@@ -129,6 +131,10 @@ impl Gate {
     /// True while statements may still wait for this server in its present role.
     pub(super) fn is_early(&self) -> bool {
         self.situation.is_some() && Moment::now().since(self.since) < CHECK_WAIT
+    }
+
+    pub(super) fn awaits_successor(&self) -> bool {
+        self.situation.is_some_and(|it| it.awaits_successor)
     }
 
     /// True if a primary has long been serving without a result.

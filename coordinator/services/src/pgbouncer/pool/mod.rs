@@ -1,5 +1,5 @@
 //! Runs the PgBouncer of this member (`pgbouncer.port`), and keeps its files up to date
-//! (docs/src/decisions/0171-pool.md).
+//! (docs/src/design.md#pool).
 //!
 //! The leader pauses it and gives it its address through the console, so that also works while this daemon is down.
 //! A pool that cannot serve correctly is ended, so that drivers take their next host: by its daemon (`patience`), or
