@@ -164,12 +164,12 @@ impl RaftLog {
             let lost = confirmed - found.commits;
             return Err(damaged(format!("the last {lost} of {confirmed} commits are missing")));
         }
-        let hard = found.hard.clone().unwrap_or_default();
+        let hard = found.hard.unwrap_or_default();
         let mut log = Self {
             dir: dir.to_owned(),
             db,
             identity,
-            saved: hard.clone(),
+            saved: hard,
             hard,
             snapshot: found.snapshot.unwrap_or_default(),
             entries: VecDeque::new(),
@@ -217,7 +217,7 @@ impl RaftLog {
             put(transaction, "hard", &hard.encode_to_vec())?;
             put(transaction, "snapshot", &snapshot.encode_to_vec())
         })?;
-        (self.identity, self.snapshot, self.hard, self.saved) = (identity, snapshot, hard.clone(), hard);
+        (self.identity, self.snapshot, self.hard, self.saved) = (identity, snapshot, hard, hard);
         Ok(())
     }
 
@@ -230,7 +230,7 @@ impl RaftLog {
         hard: Option<&HardState>,
     ) -> Result<(), LogError> {
         if let Some(hard) = hard {
-            self.hard = hard.clone();
+            self.hard = *hard;
         }
         if snapshot.is_none() && entries.is_empty() && !self.needs_vote(self.hard.term, self.hard.vote) {
             return Ok(());
@@ -244,7 +244,7 @@ impl RaftLog {
             let why = format!("raft gave entries that do not follow {}", self.last());
             return Err(LogError::Write { dir: self.dir.clone(), why });
         }
-        let mut hard = self.hard.clone();
+        let mut hard = self.hard;
         hard.commit = hard.commit.max(after);
         self.write(|transaction| {
             put(transaction, "hard", &hard.encode_to_vec())?;
@@ -263,7 +263,7 @@ impl RaftLog {
             }
             Ok(())
         })?;
-        (self.saved, self.hard) = (hard.clone(), hard);
+        (self.saved, self.hard) = (hard, hard);
         if let Some(snapshot) = snapshot {
             self.snapshot = snapshot.clone();
             self.entries.clear();
@@ -290,7 +290,7 @@ impl RaftLog {
     /// is never lower than the snapshot.
     pub fn compact(&mut self, snapshot: Snapshot) -> Result<(), LogError> {
         let index = snapshot.get_metadata().index;
-        let mut hard = self.hard.clone();
+        let mut hard = self.hard;
         hard.commit = hard.commit.max(index);
         self.write(|transaction| {
             put(transaction, "hard", &hard.encode_to_vec())?;
@@ -298,7 +298,7 @@ impl RaftLog {
             transaction.open_table(LOG)?.retain_in(..=index, |_, _| false)?;
             Ok(())
         })?;
-        (self.saved, self.hard, self.snapshot) = (hard.clone(), hard, snapshot);
+        (self.saved, self.hard, self.snapshot) = (hard, hard, snapshot);
         while self.entries.front().is_some_and(|first| first.index <= index) {
             self.size -= self.entries.pop_front().map_or(0, |gone| gone.data.len());
         }
@@ -352,7 +352,7 @@ impl RaftLog {
 impl raft::Storage for RaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let conf: ConfState = self.snapshot.get_metadata().get_conf_state().clone();
-        Ok(RaftState::new(self.hard.clone(), conf))
+        Ok(RaftState::new(self.hard, conf))
     }
 
     fn entries(
