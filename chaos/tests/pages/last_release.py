@@ -36,7 +36,7 @@ def old_cluster(members, scope):
     healthy(members)
     first.run(f"install -d -o postgres /srv/backups/{scope}")
     first.run(f"matriarchctl edit-config -s backup.repository=/srv/backups/{scope} -p archive_timeout=2s --force")
-    until("the pools", lambda: first.run("matriarchctl connection-string").count("6432") >= 3)
+    until("the pools", lambda: first.run("matriarchctl connection-string --pool").count("6432") >= 3)
     uri = first.run("matriarchctl database add shop 2>/dev/null").strip()
     assert "6432" in uri, uri
     first.run(f"psql '{uri}' -c 'create table orders (id serial)'")
