@@ -18,8 +18,8 @@ Environment variables `PATRONI_…` replace values of the file. If there is no f
 all of it. The sections `matriarch:` (variables `MATRIARCH_…`), `pgbouncer:` and `backup:` do not exist in Patroni.
 
 The settings of the cluster are in the store. A new cluster takes them from `bootstrap.dcs` of the node that creates it.
-If `bootstrap.dcs` does not name them, it gets `ttl: 10` and `failsafe_mode: true`. Later, `bootstrap.dcs` has no
-effect. Then use `matriarchctl edit-config`.
+If `bootstrap.dcs` does not name them, it gets `failsafe_mode: true` and `ttl: 10`, or 3 on the embedded store without
+synchronous replication. Later, `bootstrap.dcs` has no effect. Then use `matriarchctl edit-config`.
 
 The keys of `postgresql` can be in the file and in the store. The value in the file of the node is used, except for the
 parameters that must be the same on every member.

@@ -99,7 +99,7 @@ impl std::fmt::Display for CommandLine {
 #[must_use]
 pub fn last_words(ended: &ProgramOutput) -> &str {
     let streams = if ended.code == Some(0) { [&ended.out, &ended.err] } else { [&ended.err, &ended.out] };
-    let is_sentence = |line: &&str| line.starts_with(char::is_alphanumeric);
+    let is_sentence = |line: &&str| line.starts_with(char::is_alphanumeric) || line.starts_with("\t«");
     streams.into_iter().find_map(|text| text.lines().rfind(is_sentence)).unwrap_or_default()
 }
 

@@ -52,6 +52,7 @@ def run(machine):
         n1.run(f"{start} || true; test ! -e {data}/postmaster.pid")
     # The purge of the package runs this script. It would delete the data, even those of a later major version.
     purge = f"DPKG_MAINTSCRIPT_PACKAGE=postgresql-{MAJOR} /var/lib/dpkg/info/postgresql-{MAJOR}.postrm purge"
+    n1.run("sh -s purge", (machine.clone / "packaging/debian/postrm").read_text())
     n1.run(f"DEBIAN_FRONTEND=noninteractive {purge}; test -e {data}/PG_VERSION")
     assert "is kept" in n1.run(f"! pg_dropcluster --stop {MAJOR} main")
     add_pgdg_unit(machine, n1, data)

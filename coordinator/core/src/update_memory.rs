@@ -143,11 +143,11 @@ fn update_members(memory: &mut Memory, seen: &Observation, view: &ClusterView) {
     election.highest_timeline = election.highest_timeline.max(highest);
 }
 
-/// Updates the list of members. Removed members are remembered, because one of them may have led
-/// last. If they are too many, all that were removed earlier are forgotten.
+/// Updates the list of members. Those that have left it are remembered, because one of them may have led last, unless
+/// an operator has removed them. If they are too many, all that left earlier are forgotten.
 fn list_members(election: &mut ElectionMemory, view: &ClusterView) {
     let listed = |name: &NodeName| view.members.contains_key(name);
-    election.former_members.retain(|name| !listed(name));
+    election.former_members.retain(|name| !listed(name) && !view.removed.contains_key(name));
     if election.members.iter().eq(view.members.keys()) {
         return;
     }

@@ -51,7 +51,9 @@ impl KnownStore {
         let highest = timeline::highest_in_view(view, None);
         // The sync record is deleted only when synchronous mode is switched off.
         let is_sync = primary::mode(seen) != SynchronousMode::Off;
+        // A store that was emptied once more counts its revisions again, so a later claim can have the same epoch.
         let rewritten = view.epoch == self.epoch
+            && view.claim.timeline <= self.claim
             && sync.map_or(is_sync && self.sync > Revision(0), |sync| sync < self.sync);
         // Timeline 1 has no history, and a Patroni leader claims no timeline.
         let older = highest.max(Timeline(1)) < self.timeline || view.claim.timeline < self.claim || rewritten;
@@ -165,7 +167,7 @@ mod tests {
     use core::time::Duration;
 
     use matriarch_config::ClusterConfig;
-    use matriarch_dcs::StatusRecord;
+    use matriarch_dcs::{StatusRecord, SyncState, Versioned};
 
     use super::*;
     use crate::observation::HeldLease;
@@ -184,5 +186,23 @@ mod tests {
         let mut known = KnownStore::default();
         known.update(&seen, Revision(4));
         assert_eq!((known.led, known.timeline, known.claim), (Some(epoch), Timeline(3), Timeline(3)));
+    }
+
+    #[test]
+    fn an_emptied_store_that_repeats_an_epoch_is_current_with_its_first_sync_record() {
+        let mut settings = ClusterConfig::default();
+        settings.synchronous.mode = SynchronousMode::Quorum;
+        let mut known = KnownStore::default();
+        let mut see = |epoch: Option<Epoch>, claim, sync: Option<Revision>| {
+            let mut view = sample::view(StatusRecord::default());
+            (view.epoch, view.claim.timeline) = (epoch, Timeline(claim));
+            view.sync = sync.map(|revision| Versioned { value: SyncState::default(), revision });
+            known.update(&sample::standby(settings.clone(), view, Vec::new()), Revision(0));
+            known.old.is_some()
+        };
+        assert!(!see(Some(Epoch(20)), 37, Some(Revision(40))));
+        assert!(see(None, 0, None));
+        assert!(see(Some(Epoch(20)), 71, None));
+        assert!(!see(Some(Epoch(20)), 71, Some(Revision(25))));
     }
 }

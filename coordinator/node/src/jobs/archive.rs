@@ -181,6 +181,31 @@ pub async fn skip_segments_of_copy(context: &JobContext) -> io::Result<()> {
     .await
 }
 
+/// Marks the segments as archived that a standby has left unfinished when it changed its timeline. Postgres marks only
+/// those that it has closed. As a primary it would send the others some day, and fail for ever, because the archive
+/// has another content under that name. The next timeline has their WAL. Blocking.
+///
+/// # Errors
+/// Fails if `pg_wal` cannot be read or written.
+pub fn skip_abandoned_segments(paths: &Paths) -> io::Result<()> {
+    let (status, mode) = (paths.wal().join("archive_status"), files::mode_for(&paths.data_dir));
+    let names = fs::read_dir(paths.wal())?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<String>>>()?;
+    names.retain(|name| name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    // The latest timeline comes first. Within one, the numbers fall.
+    names.sort_by(|one, other| other.cmp(one));
+    let mut lowest: Option<&str> = None;
+    for name in &names {
+        let number = name.get(8..).unwrap_or_default();
+        if lowest.is_none_or(|lowest| number < lowest) {
+            lowest = Some(number);
+        } else if !status.join(format!("{name}.ready")).try_exists()? {
+            files::replace_if_changed(&status.join(format!("{name}.done")), b"", mode)?;
+        }
+    }
+    Ok(())
+}
+
 /// The file that makes `restore_command` fail once, relative to the data directory.
 const SKIP_HISTORY: &str = "pg_wal/matriarch.skip-history";
 
@@ -314,6 +339,24 @@ mod tests {
         assert!(restores("000000010000000000000003", 100));
         assert!(!restores("000000010000000000000004", 99));
         assert!(restores("00000002.history", 41));
+    }
+
+    #[test]
+    fn a_segment_that_a_later_timeline_has_replaced_is_not_archived() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().join("data"));
+        let status = paths.wal().join("archive_status");
+        fs::create_dir_all(&status).unwrap();
+        let name = |(timeline, number): (u32, u32)| format!("{timeline:08X}{number:016X}");
+        for segment in [(25, 75), (25, 76), (26, 76), (26, 77), (28, 77), (28, 78)] {
+            fs::write(paths.wal().join(name(segment)), "").unwrap();
+        }
+        fs::write(status.join(name((25, 76)) + ".ready"), "").unwrap();
+        skip_abandoned_segments(&paths).unwrap();
+        let marks = fs::read_dir(&status).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+        let mut marks: Vec<String> = marks.collect();
+        marks.sort();
+        assert_eq!(marks, [name((25, 76)) + ".ready", name((26, 77)) + ".done"]);
     }
 
     #[test]

@@ -58,6 +58,9 @@ pub async fn promote(context: &JobContext, epoch: Epoch, above: Timeline) -> any
     run_blocking(move || {
         wal_space::release_reserve(&paths, wal_space::RESERVE);
         complete_first_segments(&paths, status.standby.control_timeline)?;
+        if let Err(error) = archive::skip_abandoned_segments(&paths) {
+            tracing::warn!("unfinished WAL of earlier timelines may block the archive: {error}");
+        }
         promote::reserve_timelines(&paths, status.timeline, above)
     })
     .await
