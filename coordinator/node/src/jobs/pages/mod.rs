@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use matriarch_api::command::verify::PageVerification;
 use matriarch_api::wall_clock::unix_time;
+use matriarch_core::CHECK_WAIT;
 use matriarch_dcs::{Defect, Moment, Unfit};
 use matriarch_member::service::ServiceName;
 use matriarch_postgres::page_scan::{
@@ -170,8 +171,9 @@ impl PageVerifier {
     /// True if statements have waited too long for the scan. Their sessions are then ended, with the reason.
     pub fn refuses_statements(&self) -> bool {
         let record = self.record.borrow();
-        let is_long =
-            record.is_scan_holding() || (record.is_damage_holding() && self.gate.awaits_successor());
+        let is_old = record.scan.as_ref().is_some_and(|scan| unix_time() > scan.began + CHECK_WAIT.as_secs());
+        let is_long = (record.is_scan_holding() && is_old)
+            || (record.is_damage_holding() && self.gate.awaits_successor());
         is_long && !self.gate.is_early()
     }
 
