@@ -288,6 +288,37 @@ async fn a_store_that_has_numbered_a_write_lower_is_never_believed_again() {
     connect(settings(&[&server.url], false), TIMEOUT).await.load().await.unwrap();
 }
 
+/// F74: a node that writes nothing meets the restored store only after others have raised its revision again.
+#[tokio::test]
+async fn a_follower_does_not_continue_its_view_with_a_restored_store() {
+    let (mut server, config) = one();
+    let fixture = StoreFixture::new(BackendKind::Etcd(config));
+    for lsn in 1..=3 {
+        fixture.put(&RecordKey::Status, &lsn.to_string()).await;
+    }
+    let dcs = fixture.node().await;
+    let (follow, mut seen) = dcs.follow();
+    let mut follow = std::pin::pin!(tokio::time::timeout(TIMEOUT * 3, follow));
+    tokio::select! {
+        _ = &mut follow => panic!("the store was not read"),
+        _ = seen.wait_for(|seen| seen.reachable) => {}
+    }
+    let _ = tokio::time::timeout(Duration::from_secs(1), &mut follow).await;
+
+    server.destroy();
+    server.start();
+    fixture.put(&RecordKey::Status, "1").await;
+    for count in 0..10 {
+        fixture.put_path("/elsewhere", &count.to_string()).await;
+    }
+    tokio::select! {
+        _ = &mut follow => panic!("the restored store is believed"),
+        _ = seen.wait_for(|seen| seen.lost.as_ref().is_some_and(|why| why.contains("went back"))) => {}
+    }
+    let refused = dcs.write_status(&at(4)).await.unwrap_err();
+    assert!(matches!(refused, StoreError::Regressed { .. }), "{refused}");
+}
+
 /// P040: users and expiring tokens. After a restart, the server has lost all tokens.
 #[tokio::test]
 async fn users_are_logged_in_again() {

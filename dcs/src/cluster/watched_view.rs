@@ -46,6 +46,8 @@ struct ViewBuilder {
     records: BTreeMap<String, Record>,
     /// For keys deleted since the first read: the revision of their deletion.
     deleted: BTreeMap<String, i64>,
+    /// True once a watch was opened for these records.
+    was_watched: bool,
 }
 
 /// Result of applying an event.
@@ -63,7 +65,11 @@ impl ViewBuilder {
     fn new(snapshot: StoreSnapshot) -> Self {
         let records = snapshot.records.into_iter().map(|record| (record.key.clone(), record)).collect();
         let at = snapshot.revision.0;
-        Self { first_revision: at, revision: at, records, deleted: BTreeMap::new() }
+        Self { first_revision: at, revision: at, records, deleted: BTreeMap::new(), was_watched: false }
+    }
+
+    fn snapshot(&self) -> StoreSnapshot {
+        StoreSnapshot { records: self.records.values().cloned().collect(), revision: Revision(self.revision) }
     }
 
     /// Applies one event. `before` is the revision before the event's batch, because all events of
@@ -164,6 +170,14 @@ impl Dcs {
     async fn watch_on(&self, builder: &mut ViewBuilder, pauses: &mut RetryDelays) -> StoreError {
         loop {
             let sent = Moment::now();
+            if let Some(etcd) = self.backend().etcd().filter(|_| builder.was_watched) {
+                let (prefix, known) = (self.keys().prefix(), builder.snapshot());
+                match Box::pin(etcd.load_again(&prefix, &known, Timeouts::within(OPEN_TIMEOUT))).await {
+                    Ok(snapshot) => *builder = ViewBuilder::new(snapshot),
+                    Err(error) => return error,
+                }
+            }
+            builder.was_watched = true;
             let from = Revision(builder.revision + 1);
             let opened =
                 self.backend().watch(&self.keys().prefix(), from, Timeouts::within(OPEN_TIMEOUT)).await;

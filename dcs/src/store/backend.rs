@@ -21,6 +21,14 @@ pub(crate) enum Backend {
 }
 
 impl Backend {
+    /// Returns the etcd store, if that is used.
+    pub fn etcd(&self) -> Option<&EtcdStore> {
+        match self {
+            Self::Etcd(etcd) | Self::FaultyEtcd(FaultyStore { store: etcd, .. }) => Some(etcd),
+            Self::Memory(_) | Self::FaultyMemory(_) | Self::Raft(_) | Self::FaultyRaft(_) => None,
+        }
+    }
+
     /// Returns the built-in Raft store, or an error if another store is used.
     pub fn raft(&self) -> Result<&RaftStore, StoreError> {
         match self {

@@ -14,7 +14,7 @@ use matriarch_dcs::{ClusterView, Defect, Fitness, Moment, Unfit, Writers};
 use matriarch_postgres::{ConnectTarget, PostgresSession, fitness};
 use tokio::task::JoinSet;
 
-use crate::jobs::pages::{ScanReason, ServerState, Situation, peers};
+use crate::jobs::pages::{Judges, ScanReason, ServerState, Situation, peers};
 use crate::node::Node;
 
 /// Time between two readings.
@@ -160,6 +160,7 @@ impl Node {
             awaits_successor: has_candidate_with(Some(Defect::Unverified)),
             peers: view.map_or(0, |view| peers::running(view, me).count()),
             is_alone: view.is_some_and(|view| view.members.keys().all(|name| name == me)),
+            judges: Judges::of(view, me),
             has_leader: view.is_some_and(|view| view.leader.is_some()),
             is_leader_damaged: view
                 .and_then(|view| view.leader_member()?.unfit.as_ref())

@@ -44,6 +44,26 @@ impl EtcdStore {
         let pool = Arc::new(EndpointPool::new(config)?);
         Ok(Self { keepalive: KeepAlive::default(), pool })
     }
+
+    /// Reads the records again after a watch broke, and checks that they continue the known ones. A watch cannot be
+    /// resumed instead: etcd may have been restored from a backup, and have passed the known revision since (F74).
+    pub async fn load_again(
+        &self,
+        prefix: &str,
+        known: &StoreSnapshot,
+        time_limit: Timeouts,
+    ) -> Result<StoreSnapshot, StoreError> {
+        let (loaded, seen) = (self.load(prefix, time_limit).await?, known.revision.0);
+        // This alone proves nothing, because a read can be stale (F80).
+        if loaded.revision.0 < seen {
+            return Err(StoreError::Regressed { seen, now: loaded.revision.0 });
+        }
+        let is_foreign = |record: &&Record| record.modified <= seen && !known.records.contains(record);
+        let Some(foreign) = loaded.records.iter().find(is_foreign) else { return Ok(loaded) };
+        let error = StoreError::Regressed { seen, now: foreign.modified };
+        self.pool.known().note_lower_revision(&error);
+        Err(error)
+    }
 }
 
 impl Store for EtcdStore {

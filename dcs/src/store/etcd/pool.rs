@@ -99,10 +99,10 @@ impl KnownCluster {
         }
     }
 
-    /// Records that a write got a lower revision than we had seen. Then the store was replaced by
-    /// an older copy, because a majority confirmed the write. Kept until the daemon restarts,
-    /// because new writes soon raise the revision again.
-    fn note_lower_revision(&self, refused: &StoreError) {
+    /// Records that the store was replaced by an older copy. A write with a lower revision proves
+    /// that, because a majority confirmed it. Kept until the daemon restarts, because new writes
+    /// soon raise the revision again.
+    pub fn note_lower_revision(&self, refused: &StoreError) {
         if let StoreError::Regressed { seen, now } = refused
             && self.regression.set((*seen, *now)).is_ok()
         {

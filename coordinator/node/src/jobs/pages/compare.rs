@@ -42,7 +42,8 @@ impl Comparison {
         peers::running(&context.view, &context.settings.node.name).next()?;
         let own = OwnServer::open(context).await;
         let own = own.inspect_err(|error| tracing::debug!("the files are not compared: {error:#}")).ok()?;
-        let peers = peers::open(context, &own).await;
+        let (peers, is_refused) = peers::open(context, &own).await;
+        update(context, |record| record.comparison.is_refused = is_refused);
         (!peers.is_empty()).then_some(Self { own, peers, suspects: Vec::new() })
     }
 
@@ -138,6 +139,7 @@ pub(super) async fn run(context: &JobContext, comparison: Option<&mut Comparison
             let may_scan = !context.settings.postgres.matriarch.verify_interval.is_zero();
             record.scan_after_boot(is_small, may_scan);
         }
+        record.progress_at = Moment::now();
         record.comparison.finish(took, record.lost.is_some());
     });
 }

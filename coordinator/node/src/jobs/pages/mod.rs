@@ -6,6 +6,7 @@
 mod compare;
 mod confirm;
 pub(super) mod copies;
+mod hold;
 pub mod peers;
 mod poll;
 mod record;
@@ -21,7 +22,6 @@ use std::time::Duration;
 
 use matriarch_api::command::verify::PageVerification;
 use matriarch_api::wall_clock::unix_time;
-use matriarch_core::CHECK_WAIT;
 use matriarch_dcs::{Defect, Moment, Unfit};
 use matriarch_member::service::ServiceName;
 use matriarch_postgres::page_scan::{
@@ -31,6 +31,8 @@ use matriarch_postgres::{Paths, files, run_blocking};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::hold::Hold;
+pub use self::hold::Judges;
 use self::record::{MAX_DAMAGED, Scan};
 pub use self::record::{PageRecord, ScanReason};
 pub use self::schedule::Situation;
@@ -82,6 +84,7 @@ pub struct PageVerifier {
     round: JoinSet<Option<()>>,
     due: Moment,
     gate: Gate,
+    hold: Hold,
     /// True while statements and the election wait for the first check.
     is_gate_closed: bool,
     /// False before the first cycle.
@@ -101,6 +104,7 @@ impl PageVerifier {
             round: JoinSet::new(),
             due: Moment::default(),
             gate: Gate::default(),
+            hold: Hold::default(),
             is_gate_closed: false,
             has_begun: false,
         }
@@ -153,7 +157,13 @@ impl PageVerifier {
                 is_worth_waiting && record.scan.as_ref().is_some_and(|scan| scan.reason == ScanReason::Start);
             self.is_gate_closed =
                 self.gate.is_closed(&record.comparison, is_scanning && record.error.is_none());
-            record.has_served |= record.comparison.is_after_boot && self.gate.has_served();
+            match situation {
+                Some(it) => self.hold.update(Moment::now(), record.pending_check(it.judges), it.is_primary),
+                None => self.hold.while_down(record.is_check_pending()),
+            }
+            if self.hold.is_holding() && record.comparison.is_after_boot {
+                record.comparison.hasten();
+            }
             false
         });
     }
@@ -168,19 +178,16 @@ impl PageVerifier {
         self.record.borrow().is_unverified
     }
 
-    /// True if statements have waited too long for the scan. Their sessions are then ended, with the reason.
+    /// True if statements have waited too long for the check. Their sessions are then ended, with the reason.
     pub fn refuses_statements(&self) -> bool {
-        let record = self.record.borrow();
-        let is_old = record.scan.as_ref().is_some_and(|scan| unix_time() > scan.began + CHECK_WAIT.as_secs());
-        let is_long = (record.is_scan_holding() && is_old)
-            || (record.is_damage_holding() && self.gate.awaits_successor());
+        let is_long = self.hold.is_long(Moment::now())
+            || (self.record.borrow().is_damage_holding() && self.gate.awaits_successor());
         is_long && !self.gate.is_early()
     }
 
     /// True while a statement could read wrong rows, and that will end by itself.
     pub fn holds_statements(&self) -> bool {
-        let record = self.record.borrow();
-        self.is_gate_closed || record.is_scan_holding() || record.is_damage_holding()
+        self.is_gate_closed || self.hold.is_holding() || self.record.borrow().is_damage_holding()
     }
 
     /// Returns true if the next round should begin. Without a session it needs another member.
@@ -252,8 +259,7 @@ impl PageVerifier {
         let cause = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
         match cause {
             Some(cause) => Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone() }),
-            None => record
-                .is_unverified
+            None => (record.is_unverified || self.hold.is_long(Moment::now()))
                 .then(|| Unfit { defect: Defect::Unverified, cause: UNVERIFIED.to_owned() }),
         }
     }

@@ -13,6 +13,7 @@ use matriarch_postgres::data_files::FileFormat;
 use matriarch_postgres::query::QueryError;
 use matriarch_postgres::{ConnectTarget, PostgresSession};
 use tokio::task::JoinSet;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::copies;
@@ -83,16 +84,19 @@ pub fn running<'a>(
     view.members.iter().filter(move |(name, member)| *name != me && member.is_running())
 }
 
-/// Opens a session on each of them. The one that has come furthest is the first.
-pub(super) async fn open(context: &JobContext, own: &OwnServer) -> Vec<Peer> {
+/// Opens a session on each of them. The one that has come furthest is the first. The flag is true if another try would
+/// not help, because each has another history or refuses the login.
+pub(super) async fn open(context: &JobContext, own: &OwnServer) -> (Vec<Peer>, bool) {
     let (view, mut logins) = (&context.view, JoinSet::new());
     let timeline = context.unchecked_timeline.unwrap_or_default().max(own.control.minimum_replay_end().0);
     let position = own.position.max(own.control.min_recovery);
     let is_past = view.history.iter().flatten().any(|row| row.timeline == timeline && position <= row.lsn);
     let shares_history = |theirs: Timeline| theirs == timeline || (theirs > timeline && is_past);
+    let mut may_answer_later = false;
     for (name, member) in running(view, &context.settings.node.name) {
         let Some((host, port)) = member.postgres_address() else { continue };
         if !member.wal.timeline.is_some_and(shares_history) {
+            may_answer_later |= member.wal.timeline < Some(timeline);
             continue;
         }
         let (name, server) = (name.clone(), context.settings.remote_superuser(&host, port));
@@ -106,14 +110,30 @@ pub(super) async fn open(context: &JobContext, own: &OwnServer) -> Vec<Peer> {
                 Ok(Peer { name: name.clone(), session, format, server, position, follows })
             };
             let peer = timeout(LOGIN_TIMEOUT, peer).await.map_err(anyhow::Error::from).flatten();
-            peer.inspect_err(|error| tracing::debug!("the files of {name} cannot be read: {error:#}")).ok()
+            peer.inspect_err(|error| tracing::debug!("the files of {name} cannot be read: {error:#}"))
         });
     }
-    let mut peers: Vec<Peer> = logins.join_all().await.into_iter().flatten().collect();
+    let mut peers = Vec::new();
+    for login in logins.join_all().await {
+        match login {
+            Ok(peer) => peers.push(peer),
+            Err(error) => may_answer_later |= can_pass(&error),
+        }
+    }
     peers.retain(|peer| peer.session.version() / 10_000 == context.settings.version / 10_000);
     let leader = view.leader.as_ref().map(|key| &key.name);
     peers.sort_by_key(|peer| std::cmp::Reverse((Some(&peer.name) == leader, peer.position)));
-    peers
+    let is_refused = peers.is_empty() && !may_answer_later;
+    (peers, is_refused)
+}
+
+/// True if a login has failed because the server is busy, silent or starting.
+fn can_pass(error: &anyhow::Error) -> bool {
+    let is_passing = |error: &QueryError| match error.code() {
+        Some(code) => code.starts_with("53") || code.starts_with("57"),
+        None => error.refused_login().is_none() && error.server_error().is_none(),
+    };
+    error.is::<Elapsed>() || error.downcast_ref().is_some_and(is_passing)
 }
 
 impl Peer {

@@ -8,6 +8,7 @@ use matriarch_postgres::contradictions::Contradiction;
 use matriarch_postgres::page_scan::PageId;
 use serde::{Deserialize, Serialize};
 
+use super::hold::{Judges, PendingCheck};
 use super::poll::LostData;
 use super::schedule::ComparisonSchedule;
 
@@ -85,11 +86,12 @@ pub struct PageRecord {
     /// When pages or files were replaced.
     pub(super) repairs: Vec<u64>,
     /// Since when files may have changed unseen, if this daemon has not found them as a clean shutdown leaves them.
+    /// It stays until they are checked.
     #[serde(skip)]
     pub(super) disturbed_since: Option<u64>,
-    /// True if this primary has served for long before another member could judge its files.
+    /// When the last comparison had a result, or the scan got on.
     #[serde(skip)]
-    pub(super) has_served: bool,
+    pub(super) progress_at: Moment,
     #[serde(skip)]
     pub(super) comparison: ComparisonSchedule,
     /// How many rounds in a row have left the scan where it was.
@@ -146,8 +148,7 @@ impl PageRecord {
     /// Begins the scan that follows the first comparison after a reboot. A large member first reads the files that may
     /// have changed unseen, because statements wait only for those.
     pub(super) fn scan_after_boot(&mut self, is_small: bool, may_scan: bool) {
-        let disturbed_since = self.disturbed_since.take().filter(|_| may_scan && !is_small);
-        let has_served = std::mem::take(&mut self.has_served);
+        let disturbed_since = self.disturbed_since.filter(|_| may_scan && !is_small);
         if !is_small && disturbed_since.is_none() {
             if self.scan.is_none() {
                 self.scan_from_start(ScanReason::Schedule);
@@ -157,7 +158,7 @@ impl PageRecord {
         // After a second crash, the files of the first one are still in doubt.
         let earlier = self.scan.as_ref().filter(|_| self.is_scan_awaited).map(|scan| scan.changed_since);
         self.scan_from_start(ScanReason::Start);
-        self.is_scan_awaited = !has_served;
+        self.is_scan_awaited = true;
         self.is_unverified |= !is_small;
         if let (Some(scan), Some(since)) = (&mut self.scan, disturbed_since) {
             scan.changed_since = earlier.map_or(since, |earlier| earlier.min(since));
@@ -168,6 +169,7 @@ impl PageRecord {
     pub(super) fn finish_scan(&mut self) -> bool {
         let Some(scan) = self.scan.take() else { return false };
         let was_awaited = std::mem::take(&mut self.is_scan_awaited);
+        self.disturbed_since.take_if(|_| was_awaited);
         if was_awaited || self.is_unverified {
             self.hold_statements();
         }
@@ -194,8 +196,19 @@ impl PageRecord {
         self.suspicion.take().is_some() || scan.reason == ScanReason::Start || was_awaited || was_unverified
     }
 
-    pub(super) fn is_scan_holding(&self) -> bool {
-        self.is_scan_awaited && self.scan.is_some() && self.error.is_none()
+    /// True from a crash until the comparison has a result, and from then to the end of the scan that is awaited.
+    pub(super) fn is_check_pending(&self) -> bool {
+        (self.comparison.is_after_boot && self.disturbed_since.is_some())
+            || (self.is_scan_awaited && self.scan.is_some())
+    }
+
+    /// Describes that check. `judges` is what the records of the store say.
+    pub(super) fn pending_check(&self, judges: Judges) -> Option<PendingCheck> {
+        self.is_check_pending().then(|| PendingCheck {
+            is_after_crash: self.disturbed_since.is_some(),
+            progress_at: self.progress_at,
+            judges: if self.comparison.is_refused { judges.min(Judges::Absent) } else { judges },
+        })
     }
 
     pub(super) fn is_damage_holding(&self) -> bool {
@@ -285,10 +298,10 @@ mod tests {
     #[test]
     fn statements_wait_for_the_files_of_the_crash_and_fitness_for_all() {
         let mut record = after_a_crash(100, PageRecord::default());
-        assert!(record.is_scan_holding() && record.is_unverified);
+        assert!(record.is_check_pending() && record.is_unverified);
         assert_eq!(record.scan.as_ref().unwrap().changed_since, 100);
         record.finish_scan();
-        assert!(!record.is_scan_holding() && record.is_unverified && record.verified.is_none());
+        assert!(!record.is_check_pending() && record.is_unverified && record.verified.is_none());
         assert_eq!(record.scan.as_ref().unwrap().changed_since, 0);
         record.finish_scan();
         assert!(!record.is_unverified && record.scan.is_none() && record.verified.is_some());
@@ -298,13 +311,7 @@ mod tests {
     fn a_second_crash_keeps_the_files_of_the_first() {
         let saved = serde_json::to_string(&after_a_crash(100, PageRecord::default())).unwrap();
         let record = after_a_crash(9000, serde_json::from_str(&saved).unwrap());
-        assert!(record.is_scan_holding());
+        assert!(record.is_check_pending());
         assert_eq!(record.scan.unwrap().changed_since, 100);
-    }
-
-    #[test]
-    fn a_primary_that_has_served_alone_does_not_stop_its_clients() {
-        let record = after_a_crash(100, PageRecord { has_served: true, ..PageRecord::default() });
-        assert!(!record.is_scan_holding() && record.is_unverified);
     }
 }

@@ -33,9 +33,7 @@ const ROUND_TIME: Duration = Duration::from_secs(10);
 /// The lowest speed of a scheduled scan, in bytes per second.
 const SLOW_RATE: u64 = 8 << 20;
 /// The first and the longest pause before pages are read again that no other member could judge.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
-/// Statements wait for a scan until it has stood still for so many rounds, which take 16 s.
-const AWAITED_RETRIES: u32 = 6;
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
 /// Pause between two searches for copies. Each can cost a checkpoint.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 /// How many files the sentence about the damage names.
@@ -174,6 +172,7 @@ async fn begin_scan_if_due(context: &JobContext, session: &PostgresSession) -> R
             record.begin_scan(ScanReason::Schedule);
         }
         record.suspicion = failure;
+        record.disturbed_since.take_if(|_| interval == 0);
         let is_waived = interval == 0 && record.is_unverified;
         if is_waived {
             (record.is_unverified, record.is_scan_awaited) = (false, false);
@@ -300,7 +299,7 @@ async fn continue_scan(
         shared_damage::judge(context).await;
     }
     update(context, |record| {
-        record.retries = 0;
+        (record.retries, record.progress_at) = (0, Moment::now());
         record.scan = Some(Scan { next: scanner.next.clone().unwrap_or_default(), ..scan });
     });
     if scanner.next.is_none() || is_hopeless {
@@ -312,10 +311,7 @@ async fn continue_scan(
 /// Waits, and leaves the scan where it was before this round.
 async fn try_again_later(context: &JobContext) -> anyhow::Result<()> {
     let retries = context.pages.borrow().retries;
-    context.pages.send_if_modified(|record| {
-        record.retries += 1;
-        record.retries > AWAITED_RETRIES && std::mem::take(&mut record.is_scan_awaited)
-    });
+    update(context, |record| record.retries += 1);
     tokio::time::sleep((RETRY_DELAYS.0 * (1 << retries.min(8))).min(RETRY_DELAYS.1)).await;
     Ok(())
 }

@@ -1,18 +1,20 @@
-//! When the files are compared with those of the other members, and how long statements and elections wait for that.
+//! When the files are compared with those of the other members, and how long the election waits for that.
 
 use std::time::Duration;
 
 use matriarch_core::CHECK_WAIT;
 use matriarch_dcs::Moment;
 
+use super::hold::Judges;
+
 /// How long a server that has just started waits for a member to compare with.
 const PEER_WAIT: Duration = Duration::from_secs(2);
-/// A primary that has served for this long without a comparison does not stop its clients for a scan.
-const SERVED_TIME: Duration = Duration::from_secs(60);
 /// Time between two comparisons while files differ.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The longest pause after comparisons without a result.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// The same while statements wait.
+const HELD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Any client can cause an error. So the next comparison waits for this time, and for 20 times its own.
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
@@ -31,6 +33,8 @@ pub(super) struct ComparisonSchedule {
     pub is_after_boot: bool,
     /// True until the first result after that, or after a new copy.
     pub is_awaited: bool,
+    /// True if each member that runs has refused the last login, or has another history.
+    pub is_refused: bool,
 }
 
 impl ComparisonSchedule {
@@ -40,6 +44,11 @@ impl ComparisonSchedule {
 
     pub(super) fn request_after_error(&mut self) {
         self.due = Some(self.due.map_or(self.rested_at, |due| due.min(self.rested_at)));
+    }
+
+    /// Shortens the pause before the next try, because statements wait.
+    pub(super) fn hasten(&mut self) {
+        self.due = self.due.map(|due| due.min(Moment::now() + HELD_RETRY_DELAY));
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -79,6 +88,8 @@ pub struct Situation {
     pub peers: usize,
     /// True if the cluster has no other member.
     pub is_alone: bool,
+    /// What the records say about the other members.
+    pub judges: Judges,
     /// True if it is a primary, and could hand over to a fit member.
     pub has_successor: bool,
     /// True if it is a primary, and another member will be fit when its scan has ended.
@@ -96,8 +107,6 @@ pub(super) struct Gate {
     situation: Option<Situation>,
     /// When the server or its situation last changed.
     since: Moment,
-    /// When the server or its role was new.
-    started: Moment,
     /// True if a primary has served without a result. A later one is no reason to stop its clients.
     has_given_up: bool,
 }
@@ -116,9 +125,6 @@ impl Gate {
         if is_new_server || has_news {
             schedule.request();
         }
-        if is_new {
-            self.started = Moment::now();
-        }
         if is_new || before.is_some_and(|before| before.peers == 0 && now.peers > 0) {
             self.since = Moment::now();
             if schedule.is_awaited && !self.has_given_up && !now.is_alone {
@@ -135,11 +141,6 @@ impl Gate {
 
     pub(super) fn awaits_successor(&self) -> bool {
         self.situation.is_some_and(|it| it.awaits_successor)
-    }
-
-    /// True if a primary has long been serving without a result.
-    pub(super) fn has_served(&self) -> bool {
-        self.has_given_up && self.situation.is_some() && Moment::now().since(self.started) > SERVED_TIME
     }
 
     /// True if the cluster had a leader, and has none in this situation.
