@@ -27,7 +27,7 @@ pub fn script_name(task: &Task) -> &'static str {
         Task::RestartInPlace { .. } => "restart-in-place",
         Task::Promote { .. } => "promote",
         Task::Stop(StopMode::Handover) => "handover",
-        Task::Stop(StopMode::Fast) => "stop",
+        Task::Stop(StopMode::Fast | StopMode::Drain) => "stop",
         Task::Stop(StopMode::Immediate) => "kill-stop",
         Task::KillRemnants => "kill-remnants",
         Task::SendWal { .. } => "send-wal",
@@ -75,7 +75,7 @@ impl World {
             Task::RestartInPlace { .. } => 150 + recover,
             Task::Promote { .. } | Task::SendWal { .. } => 100,
             Task::Stop(StopMode::Handover) => 80,
-            Task::Stop(StopMode::Fast) => 50,
+            Task::Stop(StopMode::Fast | StopMode::Drain) => 50,
             Task::Stop(StopMode::Immediate) => 20,
             Task::KillRemnants => 20,
             // A checkpoint must write what a recovery would replay.

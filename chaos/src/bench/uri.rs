@@ -13,6 +13,8 @@ use super::round::{PAUSE, TIMEOUT};
 use super::table::median_and_worst;
 use super::{BenchArgs, BenchCase};
 use crate::cluster::Cluster;
+use crate::cluster::hosts::{Host, Hosts};
+use crate::cluster::node::ClusterNode;
 use crate::cluster::spec::{HaProgram, Spec, StoreSpec};
 use crate::cluster::wait::until;
 use crate::fault::{self, FaultedCluster, InjectedFault, ScheduledFault};
@@ -50,6 +52,16 @@ struct Round {
     /// The longest time without a confirmed write, for each of [`KINDS`].
     outages: Vec<Duration>,
     lost: usize,
+    /// The return of a host that was down.
+    rejoin: Option<Rejoin>,
+}
+
+/// What an old leader needs until it streams again, while the clients go on.
+#[derive(Debug)]
+struct Rejoin {
+    time: Duration,
+    /// What its host has received. `None` without network namespaces.
+    bytes: Option<u64>,
 }
 
 /// Measures each program, and prints the table.
@@ -81,6 +93,10 @@ pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
         for case in cases.iter().flat_map(|case| std::iter::repeat_n(*case, args.times)) {
             let round = cluster.explain(inject(args, &faulted, &uri, case).await)?;
             println!("{program}, {}: {:.2?}, {} rows lost", case.name(), round.outages, round.lost);
+            if let Some(Rejoin { time, bytes }) = round.rejoin {
+                let size = bytes.map(|bytes| format!(" and {} MB", bytes >> 20)).unwrap_or_default();
+                println!("  the old leader streams again after {time:.1?}{size}");
+            }
             rounds.entry((case, program.to_string())).or_default().push(round);
         }
     }
@@ -114,6 +130,7 @@ async fn inject(
     all_write(&confirmed).await?;
     tokio::time::sleep(PAUSE).await;
     let (from, scheduled) = (Moment::now(), ScheduledFault { at_ms: 0, for_ms, on, fault });
+    let mut rejoin = None;
     if for_ms == 0 {
         fault::apply(faulted, &scheduled).await?;
     } else {
@@ -122,7 +139,11 @@ async fn inject(
         };
         tokio::time::sleep(PAUSE).await;
         all_write(&confirmed).await?;
+        let (before, began) = (received(&faulted.cluster, leader), Moment::now());
         fault::undo(faulted, undo).await?;
+        wait_for_rejoin(&faulted.cluster, leader).await?;
+        let bytes = received(&faulted.cluster, leader).zip(before).map(|(now, before)| now - before);
+        rejoin = Some(Rejoin { time: Moment::now().since(began), bytes });
     }
     tokio::time::sleep(PAUSE).await;
     all_write(&confirmed).await?;
@@ -137,7 +158,20 @@ async fn inject(
         pairs.map(|[(before, _), (after, _)]| after.since(*before)).max().unwrap_or_default()
     };
     let lost = all.iter().flatten().filter(|(_, id)| !present.contains(id)).count();
-    Ok(Round { outages: all.iter().map(outage).collect(), lost })
+    Ok(Round { outages: all.iter().map(outage).collect(), lost, rejoin })
+}
+
+/// Returns the bytes that the host of a member has received so far.
+fn received(cluster: &Cluster, node: &ClusterNode) -> Option<u64> {
+    let Hosts::Spaces(hosts) = &cluster.hosts else { return None };
+    let (index, _) = (0..).zip(&cluster.nodes).find(|(_, it)| it.name == node.name)?;
+    hosts.received(Host::Node(index)).ok()
+}
+
+/// Waits until the member accepts connections and streams, or leads again.
+async fn wait_for_rejoin(cluster: &Cluster, node: &ClusterNode) -> anyhow::Result<()> {
+    let sql = "select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver where status = 'streaming')";
+    cluster.wait_answer(node, sql, "t", TIMEOUT).await
 }
 
 /// Returns when each client has had another row confirmed.

@@ -100,6 +100,23 @@ async fn backed(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
     .await
 }
 
+/// The WAL goes first, and its directory stays. A shutdown would then send zeros to the standbys.
+async fn without_synchronous_mode(cluster: &Cluster) -> anyhow::Result<()> {
+    let leader = backed(cluster).await?;
+    let asynchronous = json!({"synchronous_mode": false, "synchronous_mode_strict": false});
+    cluster.patch_config_on(leader, &asynchronous).await?;
+    let waiting = "select count(*) from pg_stat_replication where sync_state <> 'async'";
+    cluster.wait_answer(leader, waiting, "0", TIMEOUT).await?;
+    let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await?;
+    leader.sql("create table last as select generate_series(1, 1000)").await?;
+    let mut rm = Command::new("/bin/rm");
+    rm.arg(leader.data().join("pg_wal").join(segment)).arg(leader.data().join("PG_VERSION"));
+    process::run(rm, TIMEOUT).await?;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
+    anyhow::ensure!(next.cell("select count(*) from last").await? == "1000", "rows are lost");
+    Ok(())
+}
+
 async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await?;
     until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
@@ -107,7 +124,7 @@ async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
     everything(cluster, backed(cluster).await?).await?;
     let verdict = workload.verdict(cluster.roles().await?.0.postgres).await?;
     anyhow::ensure!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
-    Ok(())
+    without_synchronous_mode(cluster).await
 }
 
 #[tokio::test]

@@ -177,6 +177,9 @@ pub enum StopMode {
     Fast,
     /// Immediate shutdown: needs crash recovery at the next start. Flushed WAL is not lost.
     Immediate,
+    /// For a primary whose files were deleted: it writes nothing more, sends its WAL, and is killed. A shutdown would
+    /// create the deleted segment again, and the standbys would get zeros from the old file.
+    Drain,
 }
 
 /// Why a data directory is moved aside.

@@ -330,6 +330,12 @@ pub fn possible_clients(paths: &Paths) -> io::Result<Vec<u32>> {
     Ok(children(paths)?.into_iter().filter(|pid| !is_last(*pid)).collect())
 }
 
+/// Returns true if this process of a server is a WAL sender.
+#[must_use]
+pub fn is_wal_sender(pid: u32) -> bool {
+    has_title(pid, "walsender")
+}
+
 fn is_last(pid: u32) -> bool {
     LAST_PROCESSES.iter().any(|part| has_title(pid, part))
 }

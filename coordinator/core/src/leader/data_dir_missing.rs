@@ -36,10 +36,9 @@ pub fn decide_as_leader(seen: &Observation, mut memory: Memory, what: &str) -> D
         return wait_for_candidate(seen, memory, because, without_candidate);
     }
     memory.intent = Some(StopIntent::GiveUp(because.clone()));
-    // A fast shutdown sends the remaining WAL to the standbys, which only asynchronous ones need. It also writes WAL,
-    // and if it creates a deleted segment again, the standbys receive zeros from the old file.
+    // Only asynchronous standbys can lack a confirmed commit.
     let mode = match primary::mode(seen) {
-        SynchronousMode::Off => StopMode::Fast,
+        SynchronousMode::Off => StopMode::Drain,
         SynchronousMode::On | SynchronousMode::Quorum => StopMode::Immediate,
     };
     step_down::stop(seen, memory, because, mode)

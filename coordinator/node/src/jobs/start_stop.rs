@@ -373,6 +373,12 @@ pub async fn shut_down(context: &JobContext, mode: StopMode) -> anyhow::Result<S
     let how = match mode {
         StopMode::Handover | StopMode::Fast => ShutdownMode::Fast,
         StopMode::Immediate => ShutdownMode::Immediate,
+        StopMode::Drain => {
+            if let Some(postmaster) = &context.postmaster {
+                wal_senders::drain(context.session.as_deref(), postmaster).await;
+            }
+            return kill(context).await;
+        }
     };
     shut_down_with(context, mode, how).await
 }

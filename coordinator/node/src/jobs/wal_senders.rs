@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use matriarch_dcs::Moment;
 use matriarch_postgres::status_query::ServerStatus;
-use matriarch_postgres::{PostgresSession, Postmaster};
+use matriarch_postgres::{PostgresSession, Postmaster, progress};
+use rustix::process::Signal;
 
 /// How long readers may catch up before the stop, while clients still work.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,6 +47,34 @@ pub(super) async fn wait_for_readers(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     stuck
+}
+
+/// Suspends all processes but the WAL senders and that of `session`, and waits until the standbys have the flushed WAL.
+/// Without a session that is unknown, so they get all of the time. The caller must kill the server.
+pub(super) async fn drain(session: Option<&PostgresSession>, postmaster: &Postmaster) {
+    let own = async {
+        let rows = session?.simple("SELECT pg_backend_pid()").await.ok()?;
+        rows.into_iter().flatten().flatten().next()?.parse::<u32>().ok()
+    };
+    let own = own.await;
+    // It fails only if the postmaster has ended, which then has no children.
+    let _ = postmaster.signal(Signal::STOP);
+    for pid in postmaster.children() {
+        if Some(pid) != own && !progress::is_wal_sender(pid) {
+            postmaster.signal_child(pid, Signal::STOP);
+        }
+    }
+    let is_sent = async || {
+        let status = session?.status().await.ok()?;
+        let mut senders = status.senders.iter().filter(|it| it.state.as_deref() != Some("backup"));
+        Some(senders.all(|sender| sender.write >= Some(status.flush.0)))
+    };
+    let sent = async {
+        while is_sent().await != Some(true) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    drop(tokio::time::timeout(CATCH_UP_TIMEOUT, sent).await);
 }
 
 /// A WAL sender that lacks fewer bytes has caught up.
