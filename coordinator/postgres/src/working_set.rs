@@ -43,6 +43,10 @@ impl Blocks {
         self.0.get(block / 8).is_some_and(|byte| byte >> (block % 8) & 1 == 1)
     }
 
+    fn is_subset(&self, other: &Self) -> bool {
+        self.0.iter().zip(other.0.iter().chain(std::iter::repeat(&0))).all(|(own, other)| own & !other == 0)
+    }
+
     fn decode(text: &str) -> Self {
         Self(STANDARD.decode(text).unwrap_or_default())
     }
@@ -107,9 +111,9 @@ pub fn read(data_dir: &Path, buffered: &BufferedBlocks) -> io::Result<Vec<Cached
     for directory in directories(data_dir)? {
         for file in relation_files(data_dir, &directory)? {
             let mut cached = Blocks::default();
-            for (block, _) in
-                cached_in(data_dir, &file.path).iter().enumerate().filter(|(_, is_cached)| **is_cached)
-            {
+            let opened = (file.size != Some(0)).then(|| open_cached(data_dir, &file.path)).flatten();
+            let blocks = opened.into_iter().flat_map(|(_, blocks)| blocks);
+            for (block, _) in blocks.enumerate().filter(|(_, is_cached)| *is_cached) {
                 cached.insert(block);
             }
             let main = RelationFile::parse(&file.path).filter(|it| it.fork == Fork::Main);
@@ -125,9 +129,11 @@ pub fn read(data_dir: &Path, buffered: &BufferedBlocks) -> io::Result<Vec<Cached
     Ok(all)
 }
 
-/// Returns for each block of a file whether it is cached. A file that was dropped, or is not replayed yet, has none.
-fn cached_in(data_dir: &Path, path: &str) -> Vec<bool> {
-    File::open(data_dir.join(path)).and_then(|file| cached_blocks(&file, PAGE_SIZE)).unwrap_or_default()
+/// Opens a file, and returns for each block whether it is cached. `None` if it was dropped, or is not replayed yet.
+fn open_cached(data_dir: &Path, path: &str) -> Option<(File, Vec<bool>)> {
+    let file = File::open(data_dir.join(path)).ok()?;
+    let blocks = cached_blocks(&file, PAGE_SIZE).ok()?;
+    Some((file, blocks))
 }
 
 /// Neighbouring blocks of one file.
@@ -152,14 +158,17 @@ impl Run {
 #[must_use]
 pub fn survey(data_dir: &Path, files: &[CachedFile], room: u64) -> (Warmth, Vec<Run>) {
     let (mut warmth, mut missing) = (Warmth::default(), Vec::<Run>::new());
+    let null = File::options().write(true).open("/dev/null");
     for is_first_pass in [true, false] {
         for file in files.iter().filter(|file| RelationFile::parse(&file.path).is_some()) {
-            if is_first_pass && file.buffered.is_empty() {
+            let (buffered, cached) = (Blocks::decode(&file.buffered), Blocks::decode(&file.cached));
+            let is_needless = if is_first_pass { buffered.0.is_empty() } else { cached.is_subset(&buffered) };
+            if is_needless {
                 continue;
             }
-            let (buffered, cached) = (Blocks::decode(&file.buffered), Blocks::decode(&file.cached));
+            let Some((opened, blocks)) = open_cached(data_dir, &file.path) else { continue };
             let (path, mut present) = (Arc::<str>::from(file.path.as_str()), Vec::new());
-            for (block, is_here) in cached_in(data_dir, &path).into_iter().enumerate() {
+            for (block, is_here) in blocks.into_iter().enumerate() {
                 let is_wanted = match buffered.contains(block) {
                     true => is_first_pass,
                     false => !is_first_pass && cached.contains(block),
@@ -176,7 +185,7 @@ pub fn survey(data_dir: &Path, files: &[CachedFile], room: u64) -> (Warmth, Vec<
                 }
             }
             // After a failure, the kernel drops them sooner, and they are read again.
-            let _ = mark_as_used(&data_dir.join(&*path), &present);
+            let _ = null.as_ref().map(|null| mark_as_used(&opened, &present, null));
         }
     }
     (Warmth { fitting: warmth.working_set.min(room).max(warmth.cached), ..warmth }, missing)
@@ -184,14 +193,13 @@ pub fn survey(data_dir: &Path, files: &[CachedFile], room: u64) -> (Warmth, Vec<
 
 /// Reads cached blocks of one file without copying them. The kernel drops unread blocks first, and with
 /// proactive reclaim, as on some virtual machines, it does so even if there is free memory.
-fn mark_as_used(path: &Path, runs: &[Run]) -> io::Result<()> {
+fn mark_as_used(file: &File, runs: &[Run], null: &File) -> io::Result<()> {
     if runs.is_empty() {
         return Ok(());
     }
-    let (file, null) = (File::open(path)?, File::options().write(true).open("/dev/null")?);
-    fadvise(&file, 0, None, Advice::Random)?;
+    fadvise(file, 0, None, Advice::Random)?;
     for run in runs {
-        sendfile(&null, &file, Some(&mut (run.first as u64 * BLOCK)), run.count * PAGE_SIZE)?;
+        sendfile(null, file, Some(&mut (run.first as u64 * BLOCK)), run.count * PAGE_SIZE)?;
     }
     Ok(())
 }
