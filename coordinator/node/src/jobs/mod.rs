@@ -17,6 +17,7 @@ pub(crate) mod skip_restore_command;
 mod slots;
 pub(crate) mod start_stop;
 pub mod upgrade;
+mod version_files;
 mod wal_senders;
 
 use std::ops::{Deref, DerefMut};

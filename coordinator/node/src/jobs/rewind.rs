@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use crate::jobs::archive::command_for_wal_file;
 use crate::jobs::initdb_clone::{RECOVERY_TIMEOUT, permit_request};
 use crate::jobs::start_stop::{kill, release_reserve};
-use crate::jobs::{JobContext, JobEffect, archive};
+use crate::jobs::{JobContext, JobEffect, archive, version_files};
 
 /// Time to wait while other members do the same repair.
 pub(super) const LOCK_WAIT: Duration = Duration::from_secs(300);
@@ -141,6 +141,7 @@ async fn rewind_with_lock(
     let paths = settings.paths.clone();
     run_blocking(move || {
         files::write(&paths.standby_signal(), b"", files::mode_for(&paths.data_dir))?;
+        version_files::complete(&paths.data_dir)?;
         conf::restore_copies(&paths).map_err(std::io::Error::other)
     })
     .await?;
