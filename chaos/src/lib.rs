@@ -16,6 +16,9 @@ pub mod run;
 pub mod scenarios;
 pub mod workload;
 
+// Cargo.toml says why.
+use {once_cell as _, regex as _};
+
 pub use cluster::Cluster;
 pub use cluster::node::ClusterNode;
 pub use cluster::pool::{BorrowedCluster, SharedCluster};
