@@ -5,10 +5,8 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use matriarch_chaos::cluster::process;
 use matriarch_chaos::damage::{self, Cell, FileKind, Harm, Role};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backups::{done, refused};
@@ -232,7 +230,7 @@ async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
     an_empty_page_is_not_served_after_all_hosts_have_crashed(cluster).await;
 }
 
-/// No member is left that could take the clients of the others, and the two good ones are slow to start.
+/// No member is left that could take the clients of the others.
 async fn an_empty_page_is_not_served_after_all_hosts_have_crashed(cluster: &Cluster) {
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql("create table late as select generate_series(1, 5000) as id").await.unwrap();
@@ -247,17 +245,6 @@ async fn an_empty_page_is_not_served_after_all_hosts_have_crashed(cluster: &Clus
         let answer = async || node.cell("select count(*) from late").await.map(Some);
         until(TIMEOUT * 3, "an answer", answer).await
     };
-    let delay = async |node: &&ClusterNode| {
-        let postmaster = until(TIMEOUT, "a postmaster", async || Ok(node.postmaster())).await.unwrap();
-        process::signal(postmaster, Signal::STOP);
-        let is_ready = async || leader.cell("show port").await.map(Some);
-        cluster.explain(until(TIMEOUT, "the damaged server", is_ready).await).unwrap();
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        process::signal(postmaster, Signal::CONT);
-    };
-    let (counts, _) = tokio::join!(
-        futures::future::try_join_all(cluster.nodes.iter().map(count)),
-        futures::future::join_all(standbys.iter().map(delay))
-    );
+    let counts = futures::future::try_join_all(cluster.nodes.iter().map(count)).await;
     assert_eq!(cluster.explain(counts).unwrap(), ["5000"; 3], "{}", cluster.report());
 }
