@@ -140,6 +140,12 @@ impl PostgresSession {
             .ok_or(QueryError::Answer("state"))
     }
 
+    /// Returns the process of this session.
+    pub async fn backend_pid(&self) -> Result<u32, QueryError> {
+        let rows = self.simple("SELECT pg_catalog.pg_backend_pid()").await?;
+        rows.into_iter().flatten().flatten().find_map(|pid| pid.parse().ok()).ok_or(QueryError::Answer("PID"))
+    }
+
     /// Runs a checkpoint. It can take minutes, so the caller sets the time limit.
     pub async fn checkpoint(&self, deadline: Duration) -> Result<(), QueryError> {
         // Use separate messages, so that only `CHECKPOINT` gets the long time limit.

@@ -1,8 +1,9 @@
-//! Checks the two small files without which no session can begin in a database.
+//! Checks and completes the two small files without which no session can begin in a database.
 
 use std::path::Path;
+use std::{fs, io};
 
-use crate::crc32c;
+use crate::{crc32c, files, page_scan};
 
 const VERSION: &str = "PG_VERSION";
 const MAP: &str = "pg_filenode.map";
@@ -24,4 +25,21 @@ pub fn is_sound(data_dir: &Path, path: &str, content: &[u8], major: u32) -> bool
     let mut nodes = catalogs.iter().skip(1).step_by(2).take(*count as usize);
     crc32c::checked_length(content).is_some()
         && nodes.all(|node| data_dir.join(directory).join(node.to_string()).exists())
+}
+
+/// Gives each database that lacks it the version file of the data directory. `pg_rewind` of Postgres 13 copies none for
+/// a database that only the lost history has dropped. Blocking.
+///
+/// # Errors
+/// If a directory cannot be read or written.
+pub fn complete_databases(data_dir: &Path) -> io::Result<()> {
+    let version = fs::read(data_dir.join(VERSION))?;
+    for directory in page_scan::directories(data_dir)?.into_iter().filter(|it| it != "global") {
+        let path = data_dir.join(directory);
+        // Only the default tablespace of a database has these two files.
+        if path.join(MAP).try_exists()? && !path.join(VERSION).try_exists()? {
+            files::write(&path.join(VERSION), &version, files::mode_for(data_dir))?;
+        }
+    }
+    Ok(())
 }

@@ -28,9 +28,7 @@ impl Instance {
         let session = PostgresSession::open(&settings.local(), patient).await.ok().map(Arc::new);
         let (postmaster, session) =
             self.postmaster().zip(session.or_else(|| self.session())).context("Postgres does not answer")?;
-        let rows = session.simple("SELECT pg_backend_pid()").await?;
-        let backend = rows.into_iter().flatten().flatten().next().context("the session has no PID")?;
-        process::kill_all_but(&settings.paths, &postmaster, backend.parse()?)?;
+        process::kill_all_but(&settings.paths, &postmaster, session.backend_pid().await?)?;
         let mut status = session.status().await?;
         ensure!(status.in_recovery, "it was promoted");
         self.wal.timeline.correct(&settings.paths.wal(), &mut status).await;

@@ -17,7 +17,6 @@ pub(crate) mod skip_restore_command;
 mod slots;
 pub(crate) mod start_stop;
 pub mod upgrade;
-mod version_files;
 mod wal_senders;
 
 use std::ops::{Deref, DerefMut};

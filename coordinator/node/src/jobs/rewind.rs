@@ -26,14 +26,14 @@ use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::waldump::READ_TIMEOUT;
 use matriarch_postgres::{
     ConnectTarget, Conninfo, Paths, Stopped, conf, controldata, data_files, files, hint_bits, lost_hints,
-    query, replication, run_blocking, start_stop, waldump,
+    query, replication, run_blocking, small_files, start_stop, waldump,
 };
 use tokio::sync::watch;
 
 use crate::jobs::archive::command_for_wal_file;
 use crate::jobs::initdb_clone::{RECOVERY_TIMEOUT, permit_request};
 use crate::jobs::start_stop::{kill, release_reserve};
-use crate::jobs::{JobContext, JobEffect, archive, version_files};
+use crate::jobs::{JobContext, JobEffect, archive};
 
 /// Time to wait while other members do the same repair.
 pub(super) const LOCK_WAIT: Duration = Duration::from_secs(300);
@@ -141,7 +141,7 @@ async fn rewind_with_lock(
     let paths = settings.paths.clone();
     run_blocking(move || {
         files::write(&paths.standby_signal(), b"", files::mode_for(&paths.data_dir))?;
-        version_files::complete(&paths.data_dir)?;
+        small_files::complete_databases(&paths.data_dir)?;
         conf::restore_copies(&paths).map_err(std::io::Error::other)
     })
     .await?;

@@ -52,11 +52,7 @@ pub(super) async fn wait_for_readers(
 /// Suspends all processes but the WAL senders and that of `session`, and waits until the standbys have the flushed WAL.
 /// Without a session that is unknown, so they get all of the time. The caller must kill the server.
 pub(super) async fn drain(session: Option<&PostgresSession>, postmaster: &Postmaster) {
-    let own = async {
-        let rows = session?.simple("SELECT pg_backend_pid()").await.ok()?;
-        rows.into_iter().flatten().flatten().next()?.parse::<u32>().ok()
-    };
-    let own = own.await;
+    let own = async { session?.backend_pid().await.ok() }.await;
     // It fails only if the postmaster has ended, which then has no children.
     let _ = postmaster.signal(Signal::STOP);
     for pid in postmaster.children() {

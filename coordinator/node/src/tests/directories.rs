@@ -1,12 +1,13 @@
 //! Tests servers with the configuration of another server, and logins that lack something.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 
 use matriarch_data_dir as data_dir;
 use matriarch_member::settings::Settings;
 use matriarch_postgres::start_stop::{ShutdownMode, StartRole};
-use matriarch_postgres::{FoundProcesses, conf, controldata, initdb, process, start_check, start_stop};
+use matriarch_postgres::{FoundProcesses, conf, controldata, initdb, process, small_files, start_check, start_stop};
 use rustix::process::Signal;
 
 use super::{LONG, TestDir, TestInstance, install, real, working_in};
@@ -266,5 +267,28 @@ fn settings_that_are_too_low_for_the_data_are_found() {
             let why = obstacle(name, value).await;
             assert!(why.as_ref().is_some_and(|why| why.starts_with(name)), "{name}: {why:?}");
         }
+    });
+}
+
+#[test]
+fn only_the_home_of_a_database_gets_its_version_file_back() {
+    real(async |bench: &TestDir| {
+        let ((node, _postmaster, session), space) = (bench.primary("n1").await, bench.path("space"));
+        fs::create_dir(&space).unwrap();
+        let create = format!("CREATE TABLESPACE space LOCATION '{}'", space.display());
+        for sql in [&create, "CREATE DATABASE moved TABLESPACE space", "CREATE TABLE guest (id int) TABLESPACE space"] {
+            session.simple(sql).await.unwrap();
+        }
+        let files = || {
+            let mut find = std::process::Command::new("find");
+            find.arg("-L").arg(&node.paths.data_dir).args(["-mindepth", "2", "-name", "PG_VERSION"]);
+            let found = String::from_utf8(find.output().unwrap().stdout).unwrap();
+            found.lines().map(|file| (file.to_owned(), fs::read(file).unwrap())).collect::<BTreeMap<_, _>>()
+        };
+        let before = files();
+        assert_eq!(before.len(), 4);
+        before.keys().for_each(|file| fs::remove_file(file).unwrap());
+        small_files::complete_databases(&node.paths.data_dir).unwrap();
+        assert_eq!(files(), before);
     });
 }

@@ -4,6 +4,7 @@
 mod catch_up;
 mod data_dir_removal;
 mod directories;
+mod foreign_servers;
 mod lifecycle;
 #[allow(dead_code, reason = "these tests need only Postgres")]
 #[path = "../../../../chaos/src/cluster/packages.rs"]
