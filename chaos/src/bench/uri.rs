@@ -27,6 +27,8 @@ const CASES: [BenchCase; 4] =
     [BenchCase::Switchover, BenchCase::PostmasterKilled, BenchCase::HostKilled, BenchCase::PowerCut];
 /// Pause between two writes, and between two tries.
 const INTERVAL: Duration = Duration::from_millis(20);
+/// Pause between two looks at a member that returns. Each costs the servers a login.
+const REJOIN_INTERVAL: Duration = Duration::from_millis(200);
 /// The short limit of a URI, in seconds.
 const SHORT_TIMEOUT: u32 = 2;
 
@@ -60,6 +62,8 @@ struct Round {
 #[derive(Debug)]
 struct Rejoin {
     time: Duration,
+    /// When it also answers queries.
+    readable: Duration,
     /// What its host has received. `None` without network namespaces.
     bytes: Option<u64>,
 }
@@ -93,9 +97,11 @@ pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
         for case in cases.iter().flat_map(|case| std::iter::repeat_n(*case, args.times)) {
             let round = cluster.explain(inject(args, &faulted, &uri, case).await)?;
             println!("{program}, {}: {:.2?}, {} rows lost", case.name(), round.outages, round.lost);
-            if let Some(Rejoin { time, bytes }) = round.rejoin {
+            if let Some(Rejoin { time, readable, bytes }) = round.rejoin {
                 let size = bytes.map(|bytes| format!(" and {} MB", bytes >> 20)).unwrap_or_default();
-                println!("  the old leader streams again after {time:.1?}{size}");
+                println!(
+                    "  the old leader streams again after {time:.1?}{size}, and answers after {readable:.1?}"
+                );
             }
             rounds.entry((case, program.to_string())).or_default().push(round);
         }
@@ -143,7 +149,9 @@ async fn inject(
         fault::undo(faulted, undo).await?;
         wait_for_rejoin(&faulted.cluster, leader).await?;
         let bytes = received(&faulted.cluster, leader).zip(before).map(|(now, before)| now - before);
-        rejoin = Some(Rejoin { time: Moment::now().since(began), bytes });
+        let time = Moment::now().since(began);
+        faulted.cluster.wait_answer(leader, "select true", "t", TIMEOUT).await?;
+        rejoin = Some(Rejoin { time, readable: Moment::now().since(began), bytes });
     }
     tokio::time::sleep(PAUSE).await;
     all_write(&confirmed).await?;
@@ -168,10 +176,25 @@ fn received(cluster: &Cluster, node: &ClusterNode) -> Option<u64> {
     hosts.received(Host::Node(index)).ok()
 }
 
-/// Waits until the member accepts connections and streams, or leads again.
+/// Waits until a primary streams to the member, or is that member.
 async fn wait_for_rejoin(cluster: &Cluster, node: &ClusterNode) -> anyhow::Result<()> {
-    let sql = "select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver where status = 'streaming')";
-    cluster.wait_answer(node, sql, "t", TIMEOUT).await
+    let sql = format!(
+        "select not pg_is_in_recovery() and (inet_server_addr() = '{}' or exists \
+         (select from pg_stat_replication where application_name = '{}' and state = 'streaming'))",
+        node.postgres.ip(),
+        node.name
+    );
+    until(TIMEOUT, "the return of the old leader", async || {
+        tokio::time::sleep(REJOIN_INTERVAL).await;
+        for other in cluster.others(node).into_iter().chain([node]) {
+            match other.cell(&sql).await {
+                Ok(answer) if answer == "t" => return Ok(Some(())),
+                _ => {}
+            }
+        }
+        Ok(None)
+    })
+    .await
 }
 
 /// Returns when each client has had another row confirmed.

@@ -34,6 +34,8 @@ fn wrong_command(round: &Round, record: &RoundRecord) -> Vec<String> {
         Some(0) => false,
         // An upgrade may refuse the versions of Postgres and pgBackRest that this machine has.
         Some(1) => round.faults.is_empty() && !typed.words.ends_with("Nothing was changed"),
+        // The result is unknown.
+        Some(3) => round.faults.is_empty(),
         None => round.faults.is_empty() && round.ctrl_c_ms.is_none(),
         Some(_) => true,
     });

@@ -331,5 +331,14 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
         "there was no table",
     )
     .await;
-    done(&cluster, &["restore", "--to", "latest", "--table", "größe", "--database", "latin"]).await;
+    // The next commit after this time is that of the DROP.
+    in_latin("insert into größe values ('last')");
+    leader.sql("select pg_switch_wal()").await.unwrap();
+    let before = moment(leader).await;
+    leader.sql("drop database latin").await.unwrap();
+    let text = done(&cluster, &["restore", "--to", &before, "--table", "größe", "--database", "latin"]).await;
+    let file = text.split("DATABASE ").nth(1).unwrap().lines().next().unwrap();
+    assert!(shell(&dumps, &format!("{pg_restore} {file}")).contains("\nlast\n"));
+    let mistyped = ["restore", "--to", &before, "--table", "größe", "--database", "latim"];
+    refused(&cluster, &mistyped, "there was no database latim").await;
 }

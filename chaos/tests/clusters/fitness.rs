@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 
@@ -102,6 +103,14 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     first.sql("create unlogged table staged as select 1").await.unwrap();
     let said = done(&cluster, &["switchover", "--check"]).await;
     assert!(said.contains("can take writes at once") && said.contains("public.staged"), "{said}");
+    first.sql("create database locked").await.unwrap();
+    let holder = SqlSession::open_in("locked", "postgres", first.postgres, TIMEOUT).await.unwrap();
+    holder.rows("create unlogged table hidden as select 1", TIMEOUT).await.unwrap();
+    holder.rows("begin; lock pg_class", TIMEOUT).await.unwrap();
+    let said = cluster.matriarchctl(&["switchover", "--check"]).await.unwrap();
+    let said = said.out + &said.err;
+    assert!(said.contains("not known whether a switchover empties unlogged tables (locked"), "{said}");
+    holder.rows("drop table hidden; commit", TIMEOUT).await.unwrap();
     let said = cluster.matriarchctl(&["switchover", "--force"]).await.unwrap();
     assert!(said.err.contains("empties unlogged tables (public.staged in postgres)"), "{said:?}");
     cluster.wait_answer(second, "select count(*) from staged", "0", TIMEOUT).await.unwrap();

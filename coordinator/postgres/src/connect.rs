@@ -39,6 +39,9 @@ fn config(target: &ConnectTarget, timeouts: SessionTimeouts, superuser: bool) ->
 pub(crate) const FOREIGN_LISTENER: &str =
     "the program that listens there is not this Postgres: stop it, and restart Postgres";
 
+/// Pause between two probes of a silent connection. A host that has rebooted then ends the wait for a long query.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
+
 /// Connects to the admin console of a PgBouncer. It accepts only simple queries, and no options at
 /// the login.
 pub async fn open_console(
@@ -160,6 +163,8 @@ async fn open_tcp(target: &ConnectTarget, config: &Config) -> io::Result<TcpStre
     }
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&socket, true)?;
+    sockopt::set_tcp_keepidle(&socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
     if let Some(timeout) = config.get_tcp_user_timeout() {
         sockopt::set_tcp_user_timeout(&socket, u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX))?;
     }

@@ -51,14 +51,17 @@ pub fn list_local(data_dir: &Path, directory: &str) -> io::Result<Vec<DataFile>>
     let mut files = Vec::new();
     for entry in entries {
         let entry = entry?;
-        let found = match fs::metadata(entry.path()) {
+        // The entry knows its directory, so the kernel need not follow the whole path.
+        let found =
+            entry.metadata().and_then(|it| if it.is_symlink() { fs::metadata(entry.path()) } else { Ok(it) });
+        let found = match found {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             found => found?,
         };
         let path = format!("{directory}/{}", entry.file_name().to_string_lossy());
         files.push(DataFile { path, size: (!found.is_dir()).then_some(found.len()) });
     }
-    files.sort();
+    files.sort_unstable();
     Ok(files)
 }
 

@@ -8,6 +8,7 @@ use matriarch_dcs::{Defect, Unfit};
 
 use crate::indexes::Staleness;
 use crate::query::{PostgresSession, QueryError, SessionTimeouts};
+use crate::upgrade::inspection::sentence;
 use crate::upgrade::rows;
 use crate::{ConnectTarget, Paths, connection_test, page_scan, run_blocking};
 
@@ -120,25 +121,29 @@ fn with_unlogged_relations(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     Ok(oids)
 }
 
-/// Returns what a switchover from this primary would lose, one sentence each. A database that cannot be read is left
-/// out.
-///
-/// # Errors
-/// If the databases cannot be listed.
+/// Returns what a switchover from this primary would or may lose, one sentence each.
 pub async fn switchover_losses(
     session: &PostgresSession,
     (paths, server): (&Paths, &ConnectTarget),
-) -> Result<Vec<String>, QueryError> {
-    let mut tables = Vec::new();
+) -> Vec<String> {
+    const EMPTIED: &str =
+        "a switchover empties unlogged tables ({}), because standbys do not have their rows";
+    const UNKNOWN: &str = "it is not known whether a switchover empties unlogged tables ({})";
+    let (mut tables, mut failures) = (Vec::new(), Vec::new());
     let data_dir = paths.data_dir.clone();
     let suspects = run_blocking(move || with_unlogged_relations(&data_dir)).await.ok();
-    for [database, oid] in rows(session, DATABASE_OIDS).await? {
+    let databases = rows(session, DATABASE_OIDS).await.unwrap_or_else(|error| {
+        failures.push(format!("the databases cannot be listed: {error}"));
+        Vec::new()
+    });
+    for [database, oid] in databases {
         if suspects.as_ref().is_some_and(|suspects| !suspects.contains(&oid)) {
             continue;
         }
-        let found = async { rows(&open(server, &database).await?, UNLOGGED).await }.await;
-        tables.extend(found.into_iter().flatten().map(|[table]| format!("{table} in {database}")));
+        match async { rows(&open(server, &database).await?, UNLOGGED).await }.await {
+            Ok(found) => tables.extend(found.into_iter().map(|[table]| format!("{table} in {database}"))),
+            Err(error) => failures.push(format!("{database} cannot be read: {error}")),
+        }
     }
-    let text = "a switchover empties unlogged tables ({}), because standbys do not have their rows";
-    Ok(crate::upgrade::inspection::sentence(text, tables).into_iter().collect())
+    [sentence(EMPTIED, tables), sentence(UNKNOWN, failures)].into_iter().flatten().collect()
 }

@@ -22,6 +22,7 @@ pub mod hba_lockout;
 pub mod hint_bits;
 pub mod indexes;
 pub mod initdb;
+pub mod last_commit;
 pub mod last_wal;
 pub mod lost_hints;
 pub mod migration;

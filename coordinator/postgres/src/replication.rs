@@ -41,6 +41,12 @@ pub struct TimelineHistory {
 }
 
 impl TimelineHistory {
+    /// True if it is on a later timeline, which does not continue this position.
+    pub fn has_abandoned(&self, timeline: Timeline, position: Lsn) -> bool {
+        self.timeline > timeline
+            && !self.switches.iter().any(|it| it.timeline == timeline && position <= it.at)
+    }
+
     /// Returns where another server left this history, by the rule of `pg_rewind`. That server is on
     /// `timeline`, after `switches`. The maximum position if both have the same history.
     pub fn divergence_point(&self, timeline: Timeline, switches: &[TimelineSwitch]) -> Lsn {
@@ -370,6 +376,20 @@ mod tests {
         ] {
             assert_eq!((fork(one, other), fork(other, one)), (expected, expected), "{one:?} {other:?}");
         }
+    }
+
+    #[test]
+    fn a_later_timeline_abandons_what_follows_its_switch() {
+        let history = TimelineHistory {
+            system_id: SystemId(1),
+            takes_writes: true,
+            timeline: Timeline(3),
+            settled: false,
+            switches: parse_history("1\t0/100\tx\n"),
+        };
+        let found = [(1, 0x100), (1, 0x101), (2, 0x50), (3, 0x900), (4, 0x900)]
+            .map(|(timeline, at)| history.has_abandoned(Timeline(timeline), Lsn(at)));
+        assert_eq!(found, [false, true, true, false, false]);
     }
 
     #[test]

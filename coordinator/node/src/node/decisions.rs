@@ -9,7 +9,7 @@ use matriarch_api::problem::Kind;
 use matriarch_api::status::Retrying;
 use matriarch_config::NodeName;
 use matriarch_core::{
-    Decision, ElectionMemory, FitnessMemory, KnownStore, MemberProgress, Memory, OperationMemory,
+    Decision, ElectionMemory, FitnessMemory, KnownStore, MemberProgress, Memory, Obstacle, OperationMemory,
     PossibleLeaders, Reason, ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
 };
 use matriarch_dcs::Moment;
@@ -33,6 +33,8 @@ pub struct Decisions {
     pub saved_memory: SavedMemory,
     /// The last decision.
     pub last: Option<Decision>,
+    /// What kept each member from leading then.
+    pub obstacles: BTreeMap<NodeName, Option<Obstacle>>,
     /// Writes every decision to disk.
     pub recorder: Recorder,
     /// When the last reason was logged.
@@ -48,6 +50,7 @@ impl Decisions {
             memory: saved_memory.memory(),
             saved_memory,
             last: None,
+            obstacles: BTreeMap::new(),
             recorder,
             logged_at: Moment::default(),
             log_limit: RateLimit::default(),

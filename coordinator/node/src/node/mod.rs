@@ -298,6 +298,7 @@ impl Node {
         self.continue_cluster_switchover();
         self.decisions.last = Some(decision);
         self.publish(&obstacles).await;
+        self.decisions.obstacles = obstacles;
     }
 
     /// Returns after any event that can change the decision.

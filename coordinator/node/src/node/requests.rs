@@ -74,8 +74,7 @@ impl Node {
                 return self.requests.answer_later(answer, reply);
             }
             RestCommand::CheckSwitchover => {
-                let obstacles = self.publisher.status.borrow().why.obstacles.clone();
-                let reply = super::switchover_check::run(self.context(), obstacles);
+                let reply = super::switchover_check::run(self.context(), self.decisions.obstacles.clone());
                 return self.requests.answer_later(answer, reply);
             }
             RestCommand::Verify { begins } => self.verify_pages(begins),

@@ -22,14 +22,10 @@ type Answers = BTreeMap<NodeName, (Moment, PeerAnswer)>;
 
 /// Returns what a switchover would lose, and what speaks against each standby. `obstacles` is what keeps each member
 /// from leading, as in `why`.
-pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<String>>) -> CommandReply {
+pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Obstacle>>) -> CommandReply {
     let Some(session) = &context.session else { return CommandReply::text(503, "Postgres does not answer") };
     let losses =
-        match fitness::switchover_losses(session, (&context.settings.paths, &context.settings.local())).await
-        {
-            Ok(losses) => losses,
-            Err(error) => return CommandReply::text(503, error.to_string()),
-        };
+        fitness::switchover_losses(session, (&context.settings.paths, &context.settings.local())).await;
     let first = ask(&context).await;
     let mut last = first.clone();
     let is_replaying =
@@ -42,8 +38,9 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Strin
     let mut candidates = BTreeMap::new();
     for (name, known) in obstacles.into_iter().filter(|(name, _)| *name != context.settings.node.name) {
         let replayed = |answers: &Answers| answers.get(&name).and_then(|(_, answer)| answer.replayed);
+        let known = known.and_then(|known| with_present_lag(known, &context, last.get(&name)));
         let objection = match (known, obstacle(&context, &name, &first, &last)) {
-            (Some(cause), _) => Some(Objection { cause, is_passing: false }),
+            (Some(known), _) => Some(Objection { cause: known.to_string(), is_passing: false }),
             (None, Some(obstacle)) => {
                 let is_passing = match obstacle {
                     Obstacle::Replaying { .. } => replayed(&last) > replayed(&first),
@@ -57,6 +54,17 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Strin
         candidates.insert(name.to_string(), objection);
     }
     CHECK_SWITCHOVER.reply(200, &SwitchoverCheck { losses, candidates })
+}
+
+/// Replaces a lag that comes from the member's record, which can be some seconds old.
+fn with_present_lag(
+    known: Obstacle,
+    context: &JobContext,
+    answer: Option<&(Moment, PeerAnswer)>,
+) -> Option<Obstacle> {
+    let (Obstacle::Lag { limit, .. }, Some((_, answer))) = (&known, answer) else { return Some(known) };
+    let bytes = context.flushed.ahead_of(answer.wal_at_least());
+    (bytes > *limit).then_some(Obstacle::Lag { bytes, limit: *limit })
 }
 
 async fn ask(context: &JobContext) -> Answers {

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use matriarch_data_dir as data_dir;
 use matriarch_member::settings::Settings;
 use matriarch_postgres::start_stop::{ShutdownMode, StartRole};
-use matriarch_postgres::{FoundProcesses, conf, controldata, initdb, process, small_files, start_check, start_stop};
+use matriarch_postgres::{
+    FoundProcesses, conf, controldata, initdb, process, small_files, start_check, start_stop,
+};
 use rustix::process::Signal;
 
 use super::{LONG, TestDir, TestInstance, install, real, working_in};
@@ -276,7 +278,11 @@ fn only_the_home_of_a_database_gets_its_version_file_back() {
         let ((node, _postmaster, session), space) = (bench.primary("n1").await, bench.path("space"));
         fs::create_dir(&space).unwrap();
         let create = format!("CREATE TABLESPACE space LOCATION '{}'", space.display());
-        for sql in [&create, "CREATE DATABASE moved TABLESPACE space", "CREATE TABLE guest (id int) TABLESPACE space"] {
+        for sql in [
+            &create,
+            "CREATE DATABASE moved TABLESPACE space",
+            "CREATE TABLE guest (id int) TABLESPACE space",
+        ] {
             session.simple(sql).await.unwrap();
         }
         let files = || {

@@ -30,7 +30,10 @@ fn a_copy_writes_to_no_other_server_until_it_is_allowed() {
         let undo = foreign_servers::disable(&node.target()).await.unwrap();
         for write in &writes {
             let error = session.simple(write).await.unwrap_err().to_string();
-            assert!(error.contains("has no handler") || error.contains("off in this copy"), "{write}: {error}");
+            assert!(
+                error.contains("has no handler") || error.contains("off in this copy"),
+                "{write}: {error}"
+            );
         }
         assert_eq!(undo.len(), 2, "{undo:?}");
         for (_, [statement]) in undo {

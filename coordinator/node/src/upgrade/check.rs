@@ -39,6 +39,8 @@ use crate::jobs::{
 const OLDEST_TARGET: u32 = 15;
 const PROGRAMS: &str = "initdb pg_upgrade pg_ctl pg_controldata pg_resetwal pg_dump pg_dumpall pg_restore psql vacuumdb \
     pg_basebackup pg_rewind pg_waldump";
+/// The dump of the schema, in the data directory of its copy.
+const SCHEMA: &str = "schema.sql";
 /// What clients wait besides `pg_upgrade`, in multiples of the time of `initdb`: the stop, the standbys and the start.
 /// Like `initdb`, these steps start servers and write catalogs, so they are slower by the same factor on a busy host.
 const OVERHEAD: u32 = 2;
@@ -98,7 +100,7 @@ pub(super) async fn run(
     let reach = run_blocking(move || scratch_reach(&known, true)).await?;
     let access = access.in_sandbox(Sandbox { own: own.clone(), reach });
     let scratch = Scratch { settings, access, template, bin_dir: &bin_dir, from, to };
-    scratch.check_settings(own.clone(), session.hba_file(), report).await?;
+    let initdb = scratch.check_settings(own.clone(), session.hba_file(), report).await?;
     let data_dir = settings.paths.data_dir.clone();
     if run_blocking(move || Ok(belongs_to_package(&data_dir, from))).await? {
         report.notes.push(format!(
@@ -110,7 +112,9 @@ pub(super) async fn run(
         let members: Vec<&str> = context.view.members.keys().map(|name| name.as_str()).collect();
         report.notes.extend(inspection::losses(&server, &members).await?);
         note_stale_indexes(&server, (from, to), report).await?;
-        let pause = scratch.rehearse(own, report).await? + BUFFER_TIME * used_buffers(&session).await?;
+        let pause = scratch.rehearse(own, report).await?
+            + initdb * OVERHEAD
+            + BUFFER_TIME * used_buffers(&session).await?;
         report.pause_millis = u64::try_from(pause.as_millis()).ok();
         // A pool of sessions ends them in any case.
         let pool = settings.postgres.pool.as_ref();
@@ -244,18 +248,21 @@ struct Scratch<'a> {
 
 impl Scratch<'_> {
     /// Starts the new version with this member's settings and access rules, and loads the extensions. That server
-    /// reads the real configuration and certificates. It has no schema, so no function of a user runs there.
+    /// reads the real configuration and certificates. It has no schema, so no function of a user runs there. Returns
+    /// the time of its `initdb`.
     async fn check_settings(
         &self,
         own: Vec<PathBuf>,
         hba_file: Option<&str>,
         report: &mut UpgradeReport,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Duration> {
         let access = PrivateAccess::new(&self.template.superuser)?
             .in_sandbox(Sandbox { own, reach: Reach::Everything });
         let (Self { settings, to, .. }, [part, ..]) = (self, workspace::SCRATCH);
         let paths = paths_of(&settings.paths, part, Some(self.bin_dir));
+        let began = Moment::now();
         self.template.initdb(&paths, *to).await?;
+        let initdb = Moment::now().since(began);
         ensure!(
             controldata::head(&paths.data_dir).is_some(),
             "matriarch does not know PostgreSQL {to}: upgrade matriarch first"
@@ -288,7 +295,8 @@ impl Scratch<'_> {
             != inspection::icu_version(&access.server).await?;
         server.stop().await?;
         overrides.extend(hba_file.map(|file| ("hba_file", file.to_owned())));
-        PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?.stop().await
+        PrivateServer::start(&paths, &access, &overrides).await.map_err(refused)?.stop().await?;
+        Ok(initdb)
     }
 
     /// Runs `pg_upgrade --check` on the running server, because the copy has no tablespaces, slots or subscriptions.
@@ -333,17 +341,24 @@ impl Scratch<'_> {
             .with_context(|| format!("pgBackRest does not know PostgreSQL {}: upgrade it first", self.to))
     }
 
-    /// Makes a scratch cluster of the old version with the real schema. The dump is the kind that `pg_upgrade` uses. A
-    /// plain one would change columns that are inherited, and leave out what was changed in an extension.
-    async fn copy_schema(&self, copy: &Paths) -> anyhow::Result<()> {
-        let Self { settings, access, from, .. } = self;
+    /// Makes an empty scratch cluster of the old version, and dumps the real schema into its directory. The dump is the
+    /// kind that `pg_upgrade` uses. A plain one would change columns that are inherited, and leave out what was changed
+    /// in an extension.
+    async fn dump_schema(&self, copy: &Paths) -> anyhow::Result<()> {
+        let Self { settings, from, .. } = self;
         self.template.initdb(copy, *from).await?;
-        let schema = copy.data_dir.join("schema.sql");
         let dump = client(&settings.paths, "pg_dumpall", "--dbname", (&settings.local(), settings.version))
             .args(["--schema-only", "--binary-upgrade", "--no-sync", "--lock-wait-timeout=60s"])
             .args(["--no-tablespaces", "--no-subscriptions", "--no-role-passwords", "--file"]);
-        dump.arg(&schema).succeed(UPGRADE_WORK_TIMEOUT).await?;
-        let scratch = PrivateServer::start_for_binary_upgrade(copy, access, &access.settings(*from)).await?;
+        Ok(dump.arg(copy.data_dir.join(SCHEMA)).succeed(UPGRADE_WORK_TIMEOUT).await.map(drop)?)
+    }
+
+    /// Loads that dump. It can run the functions of users, so no server with more rights may run meanwhile.
+    async fn load_schema(&self, copy: &Paths) -> anyhow::Result<()> {
+        let (Self { settings, access, from, .. }, schema) = (self, copy.data_dir.join(SCHEMA));
+        let mut overrides = access.settings(*from);
+        overrides.extend(["synchronous_commit", "full_page_writes"].map(|name| (name, "off".to_owned())));
+        let scratch = PrivateServer::start_for_binary_upgrade(copy, access, &overrides).await?;
         let load = access
             .confine(client(&settings.paths, "psql", "--dbname", (&access.server, settings.version)))
             // The script connects to each database, and that keeps no option of the first connection.
@@ -363,22 +378,24 @@ impl Scratch<'_> {
         }
     }
 
-    /// Returns how long writes will wait.
+    /// Returns how long writes will wait for `pg_upgrade` and for the catalogs.
     async fn rehearse(&self, own: Vec<PathBuf>, report: &mut UpgradeReport) -> anyhow::Result<Duration> {
         let (Self { settings, access, from, to, .. }, [_, old, new]) = (self, workspace::SCRATCH);
         let real = &settings.paths;
         let (old, new) =
             (paths_of(real, old, real.bin_dir.as_deref()), paths_of(real, new, Some(self.bin_dir)));
-        let before = Moment::now();
-        self.template.initdb(&new, *to).await?;
-        let initdb = Moment::now().since(before);
         let failed = |error| {
             anyhow!(
                 "the rehearsal failed: change or drop the object, or install the newest minor release of PostgreSQL {to}. {error:#}"
             )
         };
-        self.check_real_cluster(&new, own, report).await.map_err(failed)?;
-        self.copy_schema(&old).await.map_err(failed)?;
+        let check = async {
+            self.template.initdb(&new, *to).await?;
+            self.check_real_cluster(&new, own, report).await.map_err(failed)
+        };
+        let (checked, dumped) = tokio::join!(check, self.dump_schema(&old));
+        checked.and(dumped.map_err(failed))?;
+        self.load_schema(&old).await.map_err(failed)?;
         let data_dir = old.data_dir.clone();
         let before = run_blocking(move || RelationFiles::list(&data_dir)).await?;
         let began = Moment::now();
@@ -393,6 +410,6 @@ impl Scratch<'_> {
             )
         });
         packed.await?;
-        Ok(upgraded.since(began) + initdb * OVERHEAD + Moment::now().since(upgraded) * CATALOG_PASSES)
+        Ok(upgraded.since(began) + Moment::now().since(upgraded) * CATALOG_PASSES)
     }
 }

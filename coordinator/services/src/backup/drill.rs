@@ -26,9 +26,7 @@ use super::archiver::{
     query_value, {self},
 };
 use super::recovery;
-use super::scratch::{
-    ScratchServer, SourceCluster, {self},
-};
+use super::scratch::{ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CLIENT_TIMEOUT, CpuPriority};
 
@@ -154,7 +152,7 @@ impl RestoreDrill<'_> {
         let (settings, drill) = (self.settings, &self.backup.drill);
         let server =
             ScratchServer::new(settings, directory(settings, drill), PORT, CpuPriority(self.backup.nice));
-        let size = scratch::expected_size(settings, plan).await;
+        let size = super::copy_size::expected(settings, plan).await;
         self.check_allowed(size)?;
         server.check_space(settings, size).await?;
         server.create(settings).await?;

@@ -143,10 +143,15 @@ impl Dumper<'_> {
              FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace ORDER BY depth",
             quoting::literal(table)
         );
-        let mut found = Vec::new();
-        for name in
-            databases(server).await?.into_iter().filter(|name| database.is_none_or(|wanted| wanted == name))
-        {
+        let (mut found, mut names) = (Vec::new(), databases(server).await?);
+        if let Some(wanted) = database {
+            names.retain(|name| name == wanted);
+            ensure!(
+                !names.is_empty(),
+                "there was no database {wanted} at that time: check its name and the time"
+            );
+        }
+        for name in names {
             let target = server.in_database(&name);
             let rows = PostgresSession::open(&target, LONG_TIMEOUTS).await?.simple(&sql).await?;
             found.extend((!rows.is_empty()).then_some((target, rows)));

@@ -6,6 +6,7 @@ pub mod archive_gate;
 mod archiver;
 mod before_accept;
 mod commands;
+mod copy_size;
 mod damaged_pages;
 mod drill;
 mod dump;

@@ -19,6 +19,10 @@ pub(super) fn location(number: u32, repository: &Repository) -> Vec<(String, Str
     options.into_iter().map(|(name, value)| (format!("repo{number}-{name}"), value)).collect()
 }
 
+fn name_in(line: &str) -> Option<String> {
+    Some(line.split_once('=')?.0.trim().to_owned())
+}
+
 /// Returns the section `[global]` for the repositories with these numbers. pgBackRest refuses an option that is set
 /// twice, so the lines of `credentials` go first, then the first of each name in `options`.
 pub(super) fn global_section(
@@ -26,7 +30,6 @@ pub(super) fn global_section(
     options: Vec<(String, String)>,
     numbers: &[u32],
 ) -> Result<String, Unquotable> {
-    let name_in = |line: &str| Some(line.split_once('=')?.0.trim().to_owned());
     let is_wanted = |name: &str| repository_option(name).is_none_or(|(number, _)| numbers.contains(&number));
     let given = credentials.lines().filter(|line| name_in(line).is_none_or(|name| is_wanted(&name)));
     let given: Vec<String> = given.map(|line| format!("{line}\n")).collect();
@@ -48,20 +51,20 @@ pub(super) fn global_section(
     Ok(lines.concat())
 }
 
-/// Returns the options of a repository that come from the section `backup`. If the operator has set
-/// `retention-full`, it counts backups, as it does without matriarch.
+/// Returns the options of a repository that come from the section `backup`. `given` are the names of the operator's
+/// options. With `retention-full` among them, it counts backups, as it does without matriarch.
 fn repository(
-    backup: &BackupConfig,
+    given: &[String],
     number: u32,
     place: &Repository,
     retention: Duration,
 ) -> Vec<(String, String)> {
     let (mut options, full) = (location(number, place), format!("repo{number}-retention-full"));
     // Most files of a database are small, and each one costs a sync or a request. Bundles exclude hard links.
-    if !backup.options.contains_key(&format!("repo{number}-hardlink")) {
+    if !given.contains(&format!("repo{number}-hardlink")) {
         options.push((format!("repo{number}-bundle"), "y".to_owned()));
     }
-    if !backup.options.contains_key(&full) {
+    if !given.contains(&full) {
         options.push((format!("{full}-type"), "time".to_owned()));
         options.push((full, (retention.as_secs() / 86_400).to_string()));
     }
@@ -78,9 +81,11 @@ pub(super) fn text(
 ) -> Result<String, Unquotable> {
     let folder = matriarch_config::backup_folder(&settings.paths.data_dir);
     let mut options: Vec<(String, String)> = backup.options.clone().into_iter().collect();
-    options.extend(repository(backup, 1, &backup.repository, backup.retention));
+    let given: Vec<String> =
+        backup.options.keys().cloned().chain(credentials.lines().filter_map(name_in)).collect();
+    options.extend(repository(&given, 1, &backup.repository, backup.retention));
     options.extend(
-        backup.second.iter().flat_map(|second| repository(backup, 2, &second.repository, second.retention)),
+        backup.second.iter().flat_map(|second| repository(&given, 2, &second.repository, second.retention)),
     );
     let defaults = [
         ("start-fast", "y".to_owned()),
@@ -90,7 +95,7 @@ pub(super) fn text(
     ];
     options.extend(defaults.map(|(name, value)| (name.to_owned(), value)));
     // A level or a switch of the operator is meant for gzip, the default of pgBackRest.
-    if !options.iter().any(|(name, _)| ["compress", "compress-level"].contains(&name.as_str())) {
+    if !given.iter().any(|name| ["compress", "compress-level"].contains(&name.as_str())) {
         options.push(("compress-type".to_owned(), "zst".to_owned()));
     }
     // Only then does one repository get further WAL while the other fails.

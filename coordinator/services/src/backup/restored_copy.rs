@@ -14,18 +14,17 @@ use matriarch_dcs::Lsn;
 use matriarch_member::restores::ReleasedCopy;
 use matriarch_member::settings::{Settings, programs};
 use matriarch_postgres::query::PostgresSession;
-use matriarch_postgres::{files, run_blocking};
+use matriarch_postgres::{files, last_commit, run_blocking};
 use tokio::sync::{oneshot, watch};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
+use super::copy_size;
 use super::dump::Dumper;
 use super::recovery::{
     RunningCopy, {self},
 };
 use super::repository::Repositories;
-use super::scratch::{
-    ScratchServer, SourceCluster, {self},
-};
+use super::scratch::{ScratchServer, SourceCluster};
 use super::target::{RecoveryTarget, RestorePlan};
 use super::tool::{BackupTool, CpuPriority};
 use super::{SharedBackups, before_accept, update_state};
@@ -56,6 +55,13 @@ pub(super) struct CopyOrder {
     pub earlier: Option<watch::Receiver<ReleasedCopy>>,
     /// The table to dump, and its database. The copy is then removed.
     pub table: Option<(String, Option<String>)>,
+}
+
+impl CopyOrder {
+    /// The only database that is needed.
+    fn database(&self) -> Option<&str> {
+        self.table.as_ref()?.1.as_deref()
+    }
 }
 
 /// The file that says what the copy is. It exists as long as the copy.
@@ -118,9 +124,9 @@ impl ServedCopy {
             Err(error) => return self.show_end(Err(error), order.earlier.is_some()),
         };
         let served = async {
-            let (running, reached) = match order.table.as_ref().and_then(|(_, database)| database.clone()) {
+            let (running, reached) = match order.database().filter(|_| !plan.left_out.is_empty()) {
                 Some(database) => self.restore_database(&order, &tool, plan, database).await?,
-                None => self.recover(self.restore(&order, &tool, plan).await?).await?,
+                None => self.reach(&order, &tool, plan).await?,
             };
             match &order.table {
                 Some((table, database)) => self.dump_table(running, (table, database.as_deref())).await,
@@ -294,13 +300,18 @@ impl ServedCopy {
 
     /// Checks the repository and the free space, and creates the directory of a new copy.
     async fn begin(&mut self, order: &CopyOrder) -> anyhow::Result<(BackupTool, RestorePlan)> {
-        let (tool, plan) = self.choose(order).await?;
+        let (tool, mut plan) = self.choose(order).await?;
+        if let Some(database) = order.database() {
+            let in_backup = tool.details(&plan.backup.label).await?.databases;
+            plan.left_out =
+                copy_size::needless(&self.settings, database, &in_backup).await.unwrap_or_default();
+        }
         (self.copy.backup, self.copy.size) = (plan.backup.label.clone(), plan.backup.size);
         (self.copy.timeline, self.copy.earlier_version) = (plan.timeline, plan.earlier_version);
         self.choose_programs().await?;
         let settings = &self.settings;
         if order.earlier.is_none() {
-            self.server.check_space(settings, scratch::expected_size(settings, &plan).await).await?;
+            self.server.check_space(settings, copy_size::expected(settings, &plan).await).await?;
             if self.copy.into.is_none() {
                 // A daemon may have ended before it wrote its note.
                 self.server.remove().await?;
@@ -321,14 +332,11 @@ impl ServedCopy {
         order: &CopyOrder,
         tool: &BackupTool,
         plan: RestorePlan,
-        database: String,
+        database: &str,
     ) -> anyhow::Result<(RunningCopy, Option<String>)> {
-        let server = self.server.address.in_database(&database);
-        let replay =
-            self.restore(order, tool, RestorePlan { database: Some(database), ..plan.clone() }).await?;
         let alone = async {
-            let recovered = self.recover(replay).await?;
-            PostgresSession::open(&server, LONG_TIMEOUTS).await?;
+            let recovered = self.reach(order, tool, plan.clone()).await?;
+            PostgresSession::open(&self.server.address.in_database(database), LONG_TIMEOUTS).await?;
             anyhow::Ok(recovered)
         };
         match alone.await {
@@ -337,9 +345,45 @@ impl ServedCopy {
                 tracing::info!("all databases are restored, because one alone has failed: {error:#}");
             }
         }
-        self.server.remove().await?;
-        self.server.create(&self.settings).await?;
+        let plan = RestorePlan { left_out: Vec::new(), ..plan };
+        self.begin_again(&plan).await?;
+        self.reach(order, tool, plan).await
+    }
+
+    /// Restores and recovers the copy. A recovery up to a time ends only at the next commit, and `DROP DATABASE` has
+    /// removed its files by then. So it is repeated up to the commit before.
+    async fn reach(
+        &self,
+        order: &CopyOrder,
+        tool: &BackupTool,
+        mut plan: RestorePlan,
+    ) -> anyhow::Result<(RunningCopy, Option<String>)> {
+        let recovered = self.recover(self.restore(order, tool, plan.clone()).await?).await?;
+        if !matches!(plan.target, RecoveryTarget::Time(_)) || !self.has_half_dropped_database().await? {
+            return Ok(recovered);
+        }
+        let commit = last_commit::find(&self.server.paths).await;
+        let commit = commit.context("a database was dropped just after that time, so name an earlier one")?;
+        tracing::info!(
+            "a database was dropped just after the target, so the copy is restored up to {commit}"
+        );
+        plan.target =
+            if commit.0 < plan.backup.lsn { RecoveryTarget::Backup } else { RecoveryTarget::Lsn(commit) };
+        drop(recovered);
+        self.begin_again(&plan).await?;
         self.recover(self.restore(order, tool, plan).await?).await
+    }
+
+    async fn has_half_dropped_database(&self) -> anyhow::Result<bool> {
+        let session = PostgresSession::open(&self.server.address, LONG_TIMEOUTS).await?;
+        Ok(!session.simple("SELECT FROM pg_catalog.pg_database WHERE datconnlimit = -2").await?.is_empty())
+    }
+
+    /// Empties the directory for another try.
+    async fn begin_again(&self, plan: &RestorePlan) -> anyhow::Result<()> {
+        self.server.remove().await?;
+        self.server.check_space(&self.settings, copy_size::expected(&self.settings, plan).await).await?;
+        self.server.create(&self.settings).await
     }
 
     /// Restores the files, and writes the settings of the copy. Returns the WAL that it may have to replay.

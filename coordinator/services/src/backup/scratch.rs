@@ -24,13 +24,14 @@ use matriarch_postgres::process::{
 };
 use matriarch_postgres::query::PostgresSession;
 use matriarch_postgres::{
-    ConnectTarget, Paths, ServerProof, conf, controldata, files, paths, promote, run_blocking, wal_header,
+    ConnectTarget, Paths, ServerProof, conf, controldata, files, last_commit, paths, promote, run_blocking,
+    wal_header,
 };
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::archiver::{LONG_TIMEOUTS, query_value};
-use super::pgbackrest_info::{BackupDatabase, BackupTablespace};
+use super::archiver::LONG_TIMEOUTS;
+use super::pgbackrest_info::BackupTablespace;
 use super::target::RestorePlan;
 use super::tool::{BackupTool, CpuPriority};
 
@@ -38,8 +39,6 @@ use super::tool::{BackupTool, CpuPriority};
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest size of a WAL segment, in bytes.
 const MAX_SEGMENT_SIZE: u64 = 1 << 30;
-/// pgBackRest restores each database with a lower OID.
-const FIRST_USER_OID: u32 = 16_384;
 /// What helps if a tablespace is newer than the backup.
 pub(super) const NEWER_BACKUP: &str =
     "restore on another host, or run matriarchctl backup run for later times";
@@ -188,8 +187,7 @@ impl ScratchServer {
         let label = &plan.backup.label;
         let restored = async {
             let details = tool.details(label).await?;
-            let left_out = needless(settings, plan, &details.databases).await.unwrap_or_default();
-            tool.restore((label, &left_out), self, progress)
+            tool.restore((label, &plan.left_out), self, progress)
                 .await
                 .map(|()| details.tablespace.unwrap_or_default())
         };
@@ -338,7 +336,9 @@ impl ScratchServer {
     fn wal_sizes(&self) -> String {
         let live = wal_header::newest_segment(&Paths::new(&self.live)).ok().flatten();
         let segment = live.map_or(MAX_SEGMENT_SIZE, |segment| segment.size) >> 20;
-        format!("min_wal_size = {}MB\nmax_wal_size = {}MB\n", (2 * segment).max(80), (2 * segment).max(1024))
+        let (min, max, kept) =
+            ((2 * segment).max(80), (2 * segment).max(1024), (last_commit::RANGE >> 20) + segment);
+        format!("min_wal_size = {min}MB\nmax_wal_size = {max}MB\nwal_keep_size = {kept}MB\n")
     }
 
     /// Returns the settings of the copy.
@@ -418,35 +418,6 @@ impl ScratchServer {
             .await
             .with_context(|| format!("removing {}", self.paths.data_dir.display()))
     }
-}
-
-/// Returns the OIDs of the databases that the plan does not need. `None` unless its database has kept its OID since the
-/// backup: it may have taken the name of another one, or be a copy of it.
-async fn needless(settings: &Settings, plan: &RestorePlan, in_backup: &[BackupDatabase]) -> Option<Vec<u32>> {
-    let wanted = in_backup.iter().find(|it| Some(&it.name) == plan.database.as_ref())?;
-    let session = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await.ok()?;
-    let now = session.query("SELECT oid FROM pg_database WHERE datname = $1", &[&wanted.name]).await.ok()?;
-    let kept = [&*wanted.name, &settings.node.postgresql.database, "postgres", "template0", "template1"];
-    let others = in_backup.iter().filter(|it| !kept.contains(&&*it.name) && it.oid >= FIRST_USER_OID);
-    (now.first()?.try_get::<_, u32>(0).ok()? == wanted.oid).then(|| others.map(|it| it.oid).collect())
-}
-
-/// Returns the expected size of a copy, in bytes. It grows while it replays the WAL since the backup,
-/// to about the present size of the databases.
-pub(super) async fn expected_size(settings: &Settings, plan: &RestorePlan) -> u64 {
-    let sql = "SELECT sum(pg_database_size(oid))::int8 FROM pg_database";
-    let present = async {
-        anyhow::Ok(
-            query_value(&PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await?, sql)
-                .await?
-                .parse()?,
-        )
-    };
-    let present = present.await.unwrap_or_else(|error| {
-        tracing::warn!("the size of the databases is not known, only that of the backup: {error:#}");
-        0
-    });
-    plan.backup.size.max(present)
 }
 
 /// Fails if something is at this path that another user can read or change, or that this one cannot remove.

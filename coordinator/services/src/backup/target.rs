@@ -46,8 +46,8 @@ pub(super) struct RestorePlan {
     pub target: RecoveryTarget,
     /// The major version of the backup, if it is from before an upgrade.
     pub earlier_version: Option<u32>,
-    /// The only database that is needed.
-    pub database: Option<String>,
+    /// The OIDs of the databases that are not needed.
+    pub left_out: Vec<u32>,
 }
 
 impl RecoveryTarget {
@@ -120,7 +120,7 @@ pub(super) fn plan(
                 timeline,
                 target: RecoveryTarget::Backup,
                 earlier_version: None,
-                database: None,
+                left_out: Vec::new(),
             });
         }
         (None, None) => return Err("to is missing: a time, an LSN, point:NAME or latest".to_owned()),
@@ -169,7 +169,7 @@ pub(super) fn plan(
         timeline: ancestry.timeline,
         target,
         earlier_version: None,
-        database: None,
+        left_out: Vec::new(),
     })
 }
 

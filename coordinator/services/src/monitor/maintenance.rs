@@ -89,8 +89,10 @@ impl Background {
         window.objection = self.proxy_warning(view, proxies).await;
         if window.objection.is_none() && view.members.len() > 1 && status.postgres.writable {
             let session = self.session().await?;
-            window.objection =
-                fitness::switchover_losses(&session, (&settings.paths, &settings.local())).await.ok()?.pop();
+            window.objection = fitness::switchover_losses(&session, (&settings.paths, &settings.local()))
+                .await
+                .into_iter()
+                .next();
         }
         Some((start, duty(&window)?))
     }

@@ -48,6 +48,7 @@ struct CompleteRound {
     ended_at: Moment,
     /// The CPU time of its last survey.
     cost: Duration,
+    warmth: Warmth,
     /// The leader of that time, and its turnover.
     epoch: Epoch,
     turnover: Option<u64>,
@@ -95,7 +96,6 @@ impl Warmer {
                 pause = rest.unwrap_or_default().clamp(INTERVAL, UNCHANGED_INTERVAL);
             }
             if !self.may_take_over() {
-                last = None;
                 self.publish(None);
             }
             if is_urgent {
@@ -130,17 +130,15 @@ impl Warmer {
         last: Option<CompleteRound>,
     ) -> anyhow::Result<Option<CompleteRound>> {
         let epoch = self.background.view().epoch();
-        let known = last.filter(|it| {
-            it.cost >= CHEAP_SURVEY
-                && it.epoch == epoch
-                && Moment::now().since(it.ended_at) < UNCHANGED_INTERVAL
-        });
+        // The kernel's cache outlasts a restart of Postgres.
+        let known = last
+            .filter(|it| it.cost >= CHEAP_SURVEY && Moment::now().since(it.ended_at) < UNCHANGED_INTERVAL)
+            .inspect(|it| self.publish(Some(it.warmth)));
         if is_urgent && known.is_some_and(|it| Moment::now().since(it.ended_at) < WARM_TIME) {
             return Ok(last);
         }
-        let Some(WorkingSet { files, turnover }) =
-            self.fetch(is_urgent, known.and_then(|it| it.turnover)).await?
-        else {
+        let turnover = known.filter(|it| it.epoch == epoch).and_then(|it| it.turnover);
+        let Some(WorkingSet { files, turnover }) = self.fetch(is_urgent, turnover).await? else {
             return Ok(last);
         };
         let files = Arc::new(files);
@@ -159,7 +157,7 @@ impl Warmer {
             let ((warmth, missing), cost) = survey.await?;
             self.publish(Some(warmth));
             if missing.is_empty() {
-                return Ok(Some(CompleteRound { ended_at: Moment::now(), cost, epoch, turnover }));
+                return Ok(Some(CompleteRound { ended_at: Moment::now(), cost, warmth, epoch, turnover }));
             }
             // The kernel drops as much as it reads if the room was overestimated.
             let is_futile =

@@ -11,7 +11,7 @@ use matriarch_postgres::controldata::{
 };
 use matriarch_postgres::data_files::FileFormat;
 use matriarch_postgres::query::QueryError;
-use matriarch_postgres::{ConnectTarget, PostgresSession};
+use matriarch_postgres::{ConnectTarget, PostgresSession, replication};
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
@@ -72,6 +72,8 @@ pub(super) struct Peer {
     server: ConnectTarget,
     /// How far it had replayed at the login.
     position: Lsn,
+    /// The timeline of the local server.
+    own_timeline: Timeline,
     /// True if it gets more WAL, so that a wait can help.
     follows: bool,
 }
@@ -107,7 +109,15 @@ pub(super) async fn open(context: &JobContext, own: &OwnServer) -> (Vec<Peer>, b
                 ensure!(session.system_id() == system_id, "it belongs to another cluster");
                 let (format, position) =
                     (FileFormat::read(&session).await?, applied_position(&session).await?);
-                Ok(Peer { name: name.clone(), session, format, server, position, follows })
+                Ok(Peer {
+                    name: name.clone(),
+                    session,
+                    format,
+                    server,
+                    position,
+                    own_timeline: timeline,
+                    follows,
+                })
             };
             let peer = timeout(LOGIN_TIMEOUT, peer).await.map_err(anyhow::Error::from).flatten();
             peer.inspect_err(|error| tracing::debug!("the files of {name} cannot be read: {error:#}"))
@@ -147,6 +157,16 @@ impl Peer {
             ensure!(self.follows && Moment::now() < end, "{} has not replayed {position}", self.name);
             tokio::time::sleep(REPLAY_POLL).await;
         }
+        Ok(())
+    }
+
+    /// Checks that it has the local WAL up to this position. The records of the store can be older than its promotion.
+    ///
+    /// # Errors
+    /// If the histories have diverged, or it does not answer.
+    pub(super) async fn check_history(&self, position: Lsn) -> anyhow::Result<()> {
+        let history = replication::timeline_history(&self.session).await?;
+        ensure!(!history.has_abandoned(self.own_timeline, position), "its history lacks {position}");
         Ok(())
     }
 

@@ -118,7 +118,9 @@ async fn vote(
     for peer in peers {
         let ballot = async {
             peer.reach(position).await?;
-            ballot(peer, &claims, rule).await
+            let votes = ballot(peer, &claims, rule).await?;
+            // It may be promoted at any time, so this is last. Later WAL has not changed what was examined.
+            peer.check_history(rule.position.max(rule.redo)).await.map(|()| votes)
         };
         match ballot.await {
             Ok(votes) => ballots.push(votes),

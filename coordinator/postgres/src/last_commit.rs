@@ -1,0 +1,43 @@
+//! Finds the last commit that a promoted server has replayed.
+
+use anyhow::Context as _;
+use matriarch_dcs::Lsn;
+
+use crate::waldump::{READ_TIMEOUT, waldump};
+use crate::{Paths, controldata, replication, run_blocking};
+
+/// How much WAL is searched, in bytes. The server must have kept it.
+pub const RANGE: u64 = 64 << 20;
+/// By how much the search goes back each time, in bytes. It limits the output of `pg_waldump`.
+const STEP: u64 = 1 << 20;
+
+/// Returns the position of that commit. If the WAL that is left has none, returns its start, which is after the commit.
+///
+/// # Errors
+/// If the server was not promoted, or its WAL cannot be read.
+pub async fn find(paths: &Paths) -> anyhow::Result<Lsn> {
+    let control = controldata::read(paths).await?;
+    let (wal, timeline) = (paths.wal(), control.timeline);
+    let history = run_blocking(move || replication::local_history(&wal, timeline)).await?;
+    let switch = history.unwrap_or_default().pop().context("it has no history")?;
+    let mut earliest = None;
+    for step in (switch.at.0.saturating_sub(RANGE) / STEP..switch.at.0.div_ceil(STEP)).rev() {
+        let range = (Lsn(step * STEP), Some(switch.at));
+        let program = waldump(paths, "--rmgr=Transaction", switch.timeline, control.wal_segment_size, range);
+        let output = program.run(READ_TIMEOUT).await?;
+        // It cannot begin in a missing segment, nor in the empty rest of one.
+        if output.code == Some(0) {
+            if let Some(commit) = output.text().lines().rev().find_map(position_of_commit) {
+                return Ok(commit);
+            }
+            earliest = Some(range.0);
+        }
+    }
+    earliest.context("its last WAL cannot be read")
+}
+
+fn position_of_commit(record: &str) -> Option<Lsn> {
+    let (header, description) = record.split_once(", desc: ")?;
+    let position = header.split_once("lsn: ")?.1.split(',').next()?;
+    position.parse().ok().filter(|_| description.starts_with("COMMIT"))
+}
