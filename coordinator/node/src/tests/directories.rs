@@ -281,7 +281,7 @@ fn only_the_home_of_a_database_gets_its_version_file_back() {
         for sql in [
             &create,
             "CREATE DATABASE moved TABLESPACE space",
-            "CREATE TABLE guest (id int) TABLESPACE space",
+            "CREATE TABLE public.guest (id int) TABLESPACE space",
         ] {
             session.simple(sql).await.unwrap();
         }

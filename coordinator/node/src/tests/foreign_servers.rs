@@ -12,9 +12,10 @@ fn a_copy_writes_to_no_other_server_until_it_is_allowed() {
         let schema = format!(
             "CREATE EXTENSION postgres_fdw; CREATE EXTENSION dblink; CREATE TABLE orders (id int);
             CREATE SERVER production FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '{host}', dbname 'postgres');
-            CREATE USER MAPPING FOR admin SERVER production;
+            CREATE USER MAPPING FOR admin SERVER production OPTIONS (user 'admin');
             CREATE FOREIGN TABLE remote (id int) SERVER production OPTIONS (table_name 'orders')"
         );
+        session.simple("SET search_path = public").await.unwrap();
         session.simple(&schema).await.unwrap();
         let insert = "'INSERT INTO orders VALUES (1) RETURNING id'";
         let writes = [
