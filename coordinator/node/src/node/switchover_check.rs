@@ -38,7 +38,7 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Obsta
     let mut candidates = BTreeMap::new();
     for (name, known) in obstacles.into_iter().filter(|(name, _)| *name != context.settings.node.name) {
         let replayed = |answers: &Answers| answers.get(&name).and_then(|(_, answer)| answer.replayed);
-        let known = known.and_then(|known| with_present_lag(known, &context, last.get(&name)));
+        let known = known.and_then(|known| at_present(known, &context, last.get(&name)));
         let objection = match (known, obstacle(&context, &name, &first, &last)) {
             (Some(known), _) => Some(Objection { cause: known.to_string(), is_passing: false }),
             (None, Some(obstacle)) => {
@@ -56,15 +56,22 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Obsta
     CHECK_SWITCHOVER.reply(200, &SwitchoverCheck { losses, candidates })
 }
 
-/// Replaces a lag that comes from the member's record, which can be some seconds old.
-fn with_present_lag(
+/// Corrects an obstacle by the member's new answer. It comes from a record or an answer that can be some seconds old.
+fn at_present(
     known: Obstacle,
     context: &JobContext,
     answer: Option<&(Moment, PeerAnswer)>,
 ) -> Option<Obstacle> {
-    let (Obstacle::Lag { limit, .. }, Some((_, answer))) = (&known, answer) else { return Some(known) };
-    let bytes = context.flushed.ahead_of(answer.wal_at_least());
-    (bytes > *limit).then_some(Obstacle::Lag { bytes, limit: *limit })
+    let Some((_, answer)) = answer else { return Some(known) };
+    match known {
+        Obstacle::Lag { limit, .. } => {
+            let bytes = context.flushed.ahead_of(answer.wal_at_least());
+            (bytes > limit).then_some(Obstacle::Lag { bytes, limit })
+        }
+        Obstacle::Unfit(_) if answer.limits.unfit.is_none() => None,
+        Obstacle::Unreachable | Obstacle::NotRunning(_) if answer.is_running() => None,
+        known => Some(known),
+    }
 }
 
 async fn ask(context: &JobContext) -> Answers {
