@@ -69,6 +69,9 @@ pub enum Catalog {
     },
     /// Postgres refuses the question, as it does if the catalogs are damaged.
     Unreadable,
+    /// The server refuses the login, as a standby does until it has replayed a new password. It may not have the
+    /// database yet.
+    NoLogin,
 }
 
 /// The classes of the errors that pass: a lost connection, a conflict, a lack of resources, a lock, a stop.
@@ -81,7 +84,12 @@ const PASSING: [&str; 5] = ["08", "40", "53", "55P03", "57"];
 pub async fn catalog(server: &ConnectTarget, place: RelationFile, nodes: &[u32]) -> anyhow::Result<Catalog> {
     let (timeouts, mut is_home) = (SessionTimeouts::default(), true);
     let ask = async {
-        let mut session = PostgresSession::open(server, timeouts).await?;
+        let mut session = match PostgresSession::open(server, timeouts).await {
+            Err(error) if place.database.is_some() && error.code().is_some_and(|it| it.starts_with("28")) => {
+                return Ok(Catalog::NoLogin);
+            }
+            session => session?,
+        };
         if let Some(oid) = place.database {
             let sql = format!("SELECT datname, dattablespace FROM pg_catalog.pg_database WHERE oid = {oid}");
             let rows = session.simple(&sql).await?;

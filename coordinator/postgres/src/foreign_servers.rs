@@ -20,8 +20,8 @@ const REPLACE_DBLINK: &str = "WITH replaced AS (
     SELECT DISTINCT format('UPDATE pg_proc SET prolang = %s, probin = %L, prosrc = split_part(prosrc, ''-- '', 2) '
         || 'WHERE prosrc ^@ ''BEGIN RAISE $$dblink is off''', prolang, probin) FROM replaced";
 
-/// Lets each foreign table and each connection of `dblink` give an error. Returns the statements that undo it, each with
-/// its database.
+/// Lets each foreign table and each connection of `dblink` give an error. Returns the statements that undo it, each
+/// with its database.
 ///
 /// # Errors
 /// If a login or a statement fails.

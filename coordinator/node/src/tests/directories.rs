@@ -5,6 +5,7 @@ use std::fs;
 use std::sync::Arc;
 
 use matriarch_data_dir as data_dir;
+use matriarch_member::relation;
 use matriarch_member::settings::Settings;
 use matriarch_postgres::start_stop::{ShutdownMode, StartRole};
 use matriarch_postgres::{
@@ -296,5 +297,22 @@ fn only_the_home_of_a_database_gets_its_version_file_back() {
         before.keys().for_each(|file| fs::remove_file(file).unwrap());
         small_files::complete_databases(&node.paths.data_dir).unwrap();
         assert_eq!(files(), before);
+    });
+}
+
+#[test]
+fn a_refused_login_says_nothing_about_the_files_of_a_database() {
+    real(async |bench: &TestDir| {
+        let (node, _postmaster, _session) = bench.primary("n1").await;
+        let login = matriarch_postgres::PostgresLogin { user: "later".into(), ..node.login() };
+        let proof = matriarch_postgres::ServerProof::Local { owner: None };
+        let server = matriarch_postgres::ConnectTarget::new((node.sockets(), 5432), "postgres", login, proof);
+        let ask = async |file| {
+            relation::catalog(&server, matriarch_page::RelationFile::parse(file).unwrap(), &[1247])
+                .await
+                .unwrap()
+        };
+        assert!(matches!(ask("base/16400/1247").await, relation::Catalog::NoLogin));
+        assert!(matches!(ask("global/1260").await, relation::Catalog::Unreadable));
     });
 }

@@ -165,7 +165,7 @@ async fn still_in_use(context: &JobContext, outvoted: Vec<Outvoted>) -> anyhow::
         let directory = one.suspect.file.rsplit_once('/').map_or("", |(directory, _)| directory);
         by_directory.entry(directory.to_owned()).or_default().push(one);
     }
-    let mut kept = Vec::new();
+    let (mut kept, mut is_known) = (Vec::new(), true);
     for (directory, mut all) in by_directory {
         // Any number names a file of this directory.
         if let Some(place) = RelationFile::parse(&format!("{directory}/0")) {
@@ -173,6 +173,8 @@ async fn still_in_use(context: &JobContext, outvoted: Vec<Outvoted>) -> anyhow::
             let nodes: Vec<u32> = all.iter().filter_map(node).collect();
             match relation::catalog(&context.settings.local(), place, &nodes).await? {
                 relation::Catalog::NoDatabase => all.clear(),
+                // A new database has the old pages of its template. If damage refuses the login, it is in `global`.
+                relation::Catalog::NoLogin => (all, is_known) = (Vec::new(), false),
                 relation::Catalog::Has { nodes, is_home } => {
                     all.retain(|one| node(one).map_or(is_home, |it| nodes.contains(&it)));
                 }
@@ -182,6 +184,10 @@ async fn still_in_use(context: &JobContext, outvoted: Vec<Outvoted>) -> anyhow::
         }
         kept.append(&mut all);
     }
+    ensure!(
+        is_known || !kept.is_empty(),
+        "the local server refuses the login, so its databases are not known"
+    );
     Ok(kept)
 }
 
