@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::BenchArgs;
+use super::{BenchArgs, BenchCase};
 use crate::cluster::spec::{HaProgram, SUPERUSER_PASSWORD, Spec};
 use crate::cluster::sql::SqlSession;
 use crate::cluster::{process, test_slot};
@@ -22,8 +22,8 @@ use crate::fault::cgroup::LimitedCgroup;
 use crate::{Cluster, ClusterNode, until};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The scale of pgbench, which gives 1.5 GB.
-const SCALE: u64 = 100;
+/// The changes of the leader that are measured unless others are named.
+const CASES: [BenchCase; 2] = [BenchCase::Switchover, BenchCase::HostKilled];
 const READERS: usize = 4;
 /// What a host may read per second: requests, and bytes.
 const READ_LIMITS: (u64, u64) = (3000, 125 << 20);
@@ -36,8 +36,10 @@ const FIRST_READS: Duration = Duration::from_secs(60);
 const COST_PAIRS: usize = 4;
 const COST_WINDOW: Duration = Duration::from_secs(20);
 
-/// Measures each program, and prints the rounds.
-pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
+/// Measures each program with this scale of pgbench, and prints the rounds.
+pub(super) async fn play(args: &BenchArgs, scale: u64) -> anyhow::Result<()> {
+    let cases = if args.case.is_empty() { &CASES } else { args.case.as_slice() };
+    ensure!(cases.iter().all(|case| CASES.contains(case)), "--cold has the cases switchover and host-killed");
     let device =
         device(&test_slot::home()).context("this needs a disk: name a directory with MATRIARCH_TEST_DIR")?;
     for program in &args.program {
@@ -45,17 +47,14 @@ pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
         let spec = if *program == HaProgram::Matriarch { Spec::generated(3) } else { args.spec(*program) };
         let spec = spec.local(&json!({"postgresql": {"parameters": parameters}}));
         let cluster = Cluster::healthy(spec).await?;
-        fill(&cluster).await?;
+        fill(&cluster, scale).await?;
         if *program == HaProgram::Matriarch {
-            cluster.explain(measure_cost(&cluster).await)?;
+            cluster.explain(measure_cost(&cluster, scale).await)?;
         }
         for round in 1..=args.runs {
-            for kills in [false, true] {
-                let result = cluster.explain(change_leader(&cluster, &device, kills).await)?;
-                println!(
-                    "{program}, round {round}, {}: {result}",
-                    if kills { "killed host" } else { "switchover" }
-                );
+            for case in cases {
+                let result = cluster.explain(change_leader(&cluster, (&device, scale), *case).await)?;
+                println!("{program}, round {round}, {}: {result}", case.name());
             }
         }
     }
@@ -70,10 +69,10 @@ fn device(dir: &Path) -> Option<String> {
     Some(std::fs::read_to_string(Path::new(&own).join(file)).ok()?.trim().to_owned())
 }
 
-async fn fill(cluster: &Cluster) -> anyhow::Result<()> {
+async fn fill(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
     let (leader, _) = cluster.roles().await?;
     let mut pgbench = Command::new(cluster.tools.postgres.join("pgbench"));
-    pgbench.args(["-i", "-q", "-I", "dtGvp", "-U", "postgres", "-s", &SCALE.to_string()]);
+    pgbench.args(["-i", "-q", "-I", "dtGvp", "-U", "postgres", "-s", &scale.to_string()]);
     pgbench.args(["-h", &leader.postgres.ip().to_string(), "-p", &leader.postgres.port().to_string()]);
     pgbench.env("PGPASSWORD", SUPERUSER_PASSWORD).arg("postgres");
     process::run(pgbench, TIMEOUT).await?;
@@ -96,7 +95,12 @@ async fn settle(cluster: &Cluster) -> anyhow::Result<&ClusterNode> {
 }
 
 /// Lets the clients work on a leader whose standbys are cold, and replaces that leader. Returns the figures.
-async fn change_leader(cluster: &Cluster, device: &str, kills: bool) -> anyhow::Result<String> {
+async fn change_leader(
+    cluster: &Cluster,
+    (device, scale): (&str, u64),
+    case: BenchCase,
+) -> anyhow::Result<String> {
+    let kills = case == BenchCase::HostKilled;
     let leader = settle(cluster).await?;
     let ((requests, bytes), standbys) = (READ_LIMITS, cluster.others(leader));
     let limits = [
@@ -109,7 +113,7 @@ async fn change_leader(cluster: &Cluster, device: &str, kills: bool) -> anyhow::
     };
     let groups = cluster.nodes.iter().map(limit).collect::<anyhow::Result<Vec<_>>>()?;
     standbys.iter().try_for_each(|standby| standby.empty_cache())?;
-    let clients = Clients::start(leader.postgres);
+    let clients = Clients::start(leader.postgres, scale);
     sleep(LOAD_TIME - FIRST_STATEMENTS).await;
     let before = clients.count_for(FIRST_STATEMENTS).await;
     let change = async {
@@ -132,7 +136,7 @@ async fn change_leader(cluster: &Cluster, device: &str, kills: bool) -> anyhow::
         drop(clients);
         let group =
             groups.iter().zip(&cluster.nodes).find(|(_, node)| node.name == new.name).context("no group")?.0;
-        let (read, clients) = (group.read_bytes(device), Clients::start(new.postgres));
+        let (read, clients) = (group.read_bytes(device), Clients::start(new.postgres, scale));
         let after = clients.count_for(FIRST_STATEMENTS).await;
         sleep(FIRST_READS - FIRST_STATEMENTS).await;
         anyhow::Ok((after, (group.read_bytes(device) - read) as f64 / f64::from(1 << 20)))
@@ -147,9 +151,9 @@ async fn change_leader(cluster: &Cluster, device: &str, kills: bool) -> anyhow::
 }
 
 /// Compares the leader's rate in turns with standbys that follow its working set, and with ones that may not lead.
-async fn measure_cost(cluster: &Cluster) -> anyhow::Result<()> {
+async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
     let (leader, standbys) = cluster.roles().await?;
-    let (clients, mut counts) = (Clients::start(leader.postgres), [Vec::new(), Vec::new()]);
+    let (clients, mut counts) = (Clients::start(leader.postgres, scale), [Vec::new(), Vec::new()]);
     sleep(COST_WINDOW).await;
     for _ in 0..COST_PAIRS {
         for (nofailover, counts) in [true, false].into_iter().zip(&mut counts) {
@@ -176,11 +180,11 @@ struct Clients {
 }
 
 impl Clients {
-    fn start(server: SocketAddr) -> Self {
+    fn start(server: SocketAddr, scale: u64) -> Self {
         let (statements, mut tasks) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
         let rows = |count| {
             format!(
-                "aid = any (array(select 1 + floor(random() * {SCALE}e5)::int from generate_series(1, {count})))"
+                "aid = any (array(select 1 + floor(random() * {scale}e5)::int from generate_series(1, {count})))"
             )
         };
         let read = format!("select sum(abalance) from pgbench_accounts where {}", rows(16));

@@ -75,8 +75,9 @@ pub struct BenchArgs {
     #[arg(long, value_name = "MB", num_args = 0..=1, default_missing_value = "5000")]
     catch_up: Option<u64>,
     /// Measure a new leader on a slow volume, whose cache was emptied two minutes before, in place of the faults.
-    #[arg(long)]
-    cold: bool,
+    /// One unit of the scale is 15 MB.
+    #[arg(long, value_name = "SCALE", num_args = 0..=1, default_missing_value = "100")]
+    cold: Option<u64>,
     /// Measure the loss of each site, --times times, in place of the faults.
     #[arg(long)]
     sites: bool,
@@ -217,8 +218,8 @@ pub async fn run(args: &BenchArgs) -> anyhow::Result<()> {
     if let Some(megabytes) = args.catch_up {
         return catch_up::play(args, megabytes).await;
     }
-    if args.cold {
-        return cold::play(args).await;
+    if let Some(scale) = args.cold {
+        return cold::play(args, scale).await;
     }
     if args.sites {
         return sites::play(args.times).await;

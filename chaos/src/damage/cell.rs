@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use fastrand::Rng;
 use futures::future::try_join_all;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Cell, FileKind, Role};
+use super::{Cell, FileKind, Reboot, Role};
 use crate::cluster::sql::SqlSession;
 use crate::{Cluster, ClusterNode, until};
 
@@ -50,7 +50,7 @@ const ANSWER: &str = "reset all; set enable_indexscan = off; set enable_bitmapsc
 ///
 /// # Errors
 /// If a client has read a wrong answer, a member lacks a confirmed row, or a person is needed.
-pub async fn play(cluster: &Cluster, cell: Cell, seed: u64) -> anyhow::Result<String> {
+pub async fn play(cluster: &Cluster, cell: Cell, reboot: Reboot, seed: u64) -> anyhow::Result<String> {
     let random = &mut Rng::with_seed(seed);
     let (leader, standbys) = cluster.roles().await?;
     let [standby, other] = standbys[..] else { bail!("the matrix needs three members") };
@@ -64,12 +64,16 @@ pub async fn play(cluster: &Cluster, cell: Cell, seed: u64) -> anyhow::Result<St
     let expected = other.sql(ANSWER).await?;
     let checkpoint = "select (checkpoint_lsn - '0/0') % 16777216 from pg_control_checkpoint()";
     let at = if cell.kind == FileKind::Wal { Some(victim.cell(checkpoint).await?.parse()?) } else { None };
-    victim.kill();
-    if cell.kind != FileKind::OwnState {
-        // After three repairs, the disk would count as failing.
-        let _ = std::fs::remove_file(victim.data().with_extension("pages"));
+    if reboot == Reboot::Crash {
+        victim.kill();
     }
     cell.harm.apply(&file, &older, at, random)?;
+    if reboot == Reboot::Shutdown {
+        victim.stop(TIMEOUT).await?;
+    }
+    if cell.kind != FileKind::OwnState {
+        forget_repairs(victim)?;
+    }
     victim.start()?;
     let played = tokio::select! {
         wrong = try_join_all(cluster.nodes.iter().map(|node| keep_reading(node, &expected))) => wrong.map(drop),
@@ -77,6 +81,17 @@ pub async fn play(cluster: &Cluster, cell: Cell, seed: u64) -> anyhow::Result<St
         done = use_each_member(cluster, victim, &expected) => done,
     };
     played.context(format!("{name} of {}", victim.name)).map(|()| name)
+}
+
+/// After three repairs, the disk would count as failing.
+fn forget_repairs(node: &ClusterNode) -> anyhow::Result<()> {
+    let file = node.data().with_extension("pages");
+    // A kill can leave it incomplete, and the daemon then knows no repairs.
+    if let Ok(Value::Object(mut record)) = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()) {
+        record.remove("repairs");
+        std::fs::write(file, serde_json::to_vec(&record)?)?;
+    }
+    Ok(())
 }
 
 /// Runs the statements, and makes each member write them to its files.

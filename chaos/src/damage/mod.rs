@@ -40,6 +40,9 @@ pub struct DamageArgs {
     /// Adds so many tables that a member does not count as small.
     #[arg(long)]
     large: bool,
+    /// How the host goes down.
+    #[arg(long, value_enum, default_value_t = Reboot::Crash)]
+    reboot: Reboot,
     /// The directory with the programs of Postgres.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
@@ -51,6 +54,15 @@ pub struct DamageArgs {
 pub enum Role {
     Leader,
     Standby,
+}
+
+/// How the host of the harmed file goes down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Reboot {
+    /// All its processes are killed, and then the file is harmed.
+    Crash,
+    /// The file is harmed under the running server, which is then shut down.
+    Shutdown,
 }
 
 /// One fault.
@@ -129,7 +141,7 @@ pub async fn run(asked: &DamageArgs) -> anyhow::Result<ExitCode> {
                     cluster
                 }
             };
-            let (began, played) = (Moment::now(), play(&cluster, cell, seed).await);
+            let (began, played) = (Moment::now(), play(&cluster, cell, asked.reboot, seed).await);
             let seconds = Moment::now().since(began).as_secs();
             match played {
                 Ok(file) => {

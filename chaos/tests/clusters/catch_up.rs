@@ -220,11 +220,13 @@ async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
     });
     for kind in [FileKind::CommitLog, FileKind::Catalog, FileKind::ControlFile, FileKind::Heap] {
         let (cell, seed) = *cells.iter().find(|(cell, _)| cell.kind == kind).unwrap();
+        let mut reboot = damage::Reboot::Crash;
         if kind == FileKind::Heap {
             damage::make_large(cluster).await.unwrap();
+            reboot = damage::Reboot::Shutdown;
         }
         cluster
-            .explain(damage::play(cluster, cell, seed).await)
+            .explain(damage::play(cluster, cell, reboot, seed).await)
             .unwrap_or_else(|error| panic!("{cell}: {error:#}"));
     }
     an_empty_page_is_not_served_after_all_hosts_have_crashed(cluster).await;

@@ -295,6 +295,9 @@ fn only_the_home_of_a_database_gets_its_version_file_back() {
         let before = files();
         assert_eq!(before.len(), 4);
         before.keys().for_each(|file| fs::remove_file(file).unwrap());
+        let of_other_version = space.join("PG_12_201909212/5");
+        fs::create_dir_all(&of_other_version).unwrap();
+        fs::write(of_other_version.join("pg_filenode.map"), "").unwrap();
         small_files::complete_databases(&node.paths.data_dir).unwrap();
         assert_eq!(files(), before);
     });

@@ -44,7 +44,7 @@ use crate::lease::reads::MetErrors;
 const FILE: &str = ".pages";
 /// Time between two rounds while no scan runs.
 const INTERVAL: Duration = Duration::from_secs(10);
-const UNVERIFIED: &str = "its pages have not been verified since its crash";
+const UNVERIFIED: &str = "its pages have not been verified since its reboot";
 
 /// Whether the local server runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,7 +173,7 @@ impl PageVerifier {
         self.is_gate_closed
     }
 
-    /// True until the scan of a large member has ended after a crash.
+    /// True until the scan of a large member has ended after a reboot.
     pub fn is_unverified(&self) -> bool {
         self.record.borrow().is_unverified
     }
