@@ -20,11 +20,14 @@ use crate::postgres::{ControlData, ControlState, DataDirState};
 use crate::reason::Reason;
 use crate::step::Step;
 use crate::step_down::give_up;
-use crate::sync::{candidate, primary};
+use crate::sync::{candidate, client_gate, primary};
 use crate::task::Task;
 
 /// How long a failover takes without the replay of WAL: 0.4 s on an idle server, and 1 s on a busy one.
 const FAILOVER_TIME: Duration = Duration::from_millis(750);
+/// A server that keeps clients out after its recovery must also catch its standbys up, stop, and start again. It serves
+/// this many times later.
+const CLOSED_RESTART_FACTOR: u32 = 4;
 /// How long to wait for the end of the local WAL. The daemon reads it when the last process has ended.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for that end, or for a standby, if a failover without the last WAL would lose commits.
@@ -45,7 +48,12 @@ pub fn fail_over(
     control: &ControlData,
     must_leave: bool,
 ) -> Option<Decision> {
-    let restart_time = if must_leave { Duration::MAX } else { crash::estimated_recovery_time(control) };
+    let recovery_time = crash::estimated_recovery_time(control);
+    let restart_time = match must_leave {
+        true => Duration::MAX,
+        false if client_gate::must_close(seen) => recovery_time.saturating_mul(CLOSED_RESTART_FACTOR),
+        false => recovery_time,
+    };
     if !control.has_crashed_as_primary()
         || restart_time <= FAILOVER_TIME
         || !seen.store.reachable
