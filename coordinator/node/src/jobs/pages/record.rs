@@ -147,7 +147,7 @@ impl PageRecord {
         }
     }
 
-    /// Begins the scan that follows the first comparison after a reboot. Until then, a cache may have hidden a bad write.
+    /// Begins the scan that follows the first comparison after a reboot. A cache may have hidden a bad write so far.
     /// After a crash, a large member first reads the files that were written last, because statements wait only for
     /// those. After a shutdown, it reads those that were written since their last scan.
     pub(super) fn scan_after_boot(&mut self, is_small: bool, may_scan: bool) {
