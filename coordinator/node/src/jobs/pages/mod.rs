@@ -259,7 +259,8 @@ impl PageVerifier {
         let cause = if record.damaged.is_empty() { &record.suspicion } else { &record.found };
         match cause {
             Some(cause) => Some(Unfit { defect: Defect::DamagedPage, cause: cause.clone() }),
-            None => (record.is_unverified || self.hold.is_long(Moment::now()))
+            // A member that has just come up will judge the files in a moment, so a handover to it is needless.
+            None => (record.is_unverified || (self.hold.is_long(Moment::now()) && !self.gate.is_early()))
                 .then(|| Unfit { defect: Defect::Unverified, cause: UNVERIFIED.to_owned() }),
         }
     }
