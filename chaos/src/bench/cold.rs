@@ -136,17 +136,21 @@ async fn change_leader(
         drop(clients);
         let group =
             groups.iter().zip(&cluster.nodes).find(|(_, node)| node.name == new.name).context("no group")?.0;
+        let start = new.cell("select pg_current_wal_insert_lsn()").await?;
         let (read, clients) = (group.read_bytes(device), Clients::start(new.postgres, scale));
         let after = clients.count_for(FIRST_STATEMENTS).await;
+        let wal =
+            new.cell(&format!("select pg_size_pretty(pg_current_wal_insert_lsn() - '{start}')")).await?;
         sleep(FIRST_READS - FIRST_STATEMENTS).await;
-        anyhow::Ok((after, (group.read_bytes(device) - read) as f64 / f64::from(1 << 20)))
+        anyhow::Ok((after, wal, (group.read_bytes(device) - read) as f64 / f64::from(1 << 20)))
     };
-    let ((), (after, megabytes)) = tokio::try_join!(change, measure)?;
+    let ((), (after, wal, megabytes)) = tokio::try_join!(change, measure)?;
     if kills {
         leader.start()?;
     }
     Ok(format!(
-        "{after} statements in the first 10 s ({before} in the last 10 s), {megabytes:.1} MB read in the first minute"
+        "{after} statements and {wal} of WAL in the first 10 s ({before} statements in the last 10 s), \
+         {megabytes:.1} MB read in the first minute"
     ))
 }
 
@@ -154,14 +158,18 @@ async fn change_leader(
 async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
     let (leader, standbys) = cluster.roles().await?;
     let (clients, mut counts) = (Clients::start(leader.postgres, scale), [Vec::new(), Vec::new()]);
+    let mut cpu_times = [Duration::ZERO; 2];
     sleep(COST_WINDOW).await;
     for _ in 0..COST_PAIRS {
-        for (nofailover, counts) in [true, false].into_iter().zip(&mut counts) {
+        for ((nofailover, counts), cpu_time) in [true, false].into_iter().zip(&mut counts).zip(&mut cpu_times)
+        {
             for standby in &standbys {
                 standby.edit(&json!({"tags": {"nofailover": nofailover}}))?;
                 standby.signal(Signal::HUP);
             }
+            let before = daemons_cpu_time(cluster)?;
             counts.push(clients.count_for(COST_WINDOW).await);
+            *cpu_time += daemons_cpu_time(cluster)?.saturating_sub(before);
         }
     }
     let [without, with] = counts.each_ref().map(|counts| counts.iter().sum::<u64>() as f64);
@@ -170,7 +178,15 @@ async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
         "cost for the leader: {:.1} % (statements without and with warming: {counts:?})",
         100.0 - 100.0 * with / without
     );
+    let [without, with] =
+        cpu_times.map(|time| 100.0 * time.div_duration_f64(COST_WINDOW) / COST_PAIRS as f64);
+    println!("the three daemons use {without:.1} % of a core without warming, and {with:.1} % with it");
     Ok(())
+}
+
+fn daemons_cpu_time(cluster: &Cluster) -> anyhow::Result<Duration> {
+    let times = cluster.nodes.iter().map(|node| Some(process::usage(node.pid()?)?.0));
+    times.sum::<Option<Duration>>().context("a daemon has ended")
 }
 
 /// The readers and one writer. They end when this is dropped.
