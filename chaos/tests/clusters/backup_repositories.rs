@@ -42,13 +42,17 @@ pub fn generate(
 
 /// Starts a cluster whose members have the section `bootstrap` of `--restore-from`. Returns when it is healthy.
 pub async fn start_from(cluster: &Cluster, repository: &Path, more: &[&str]) {
+    begin_restore(cluster, repository, more);
+    cluster.explain(cluster.wait_healthy(TIMEOUT * 10).await).unwrap();
+}
+
+fn begin_restore(cluster: &Cluster, repository: &Path, more: &[&str]) {
     for node in &cluster.nodes {
         let generated = generate(cluster, node, repository, &[&["--scope", "demo"], more].concat()).unwrap();
         node.edit(&json!({"bootstrap": null})).unwrap();
         node.edit(&json!({"bootstrap": generated["bootstrap"]})).unwrap();
         node.start().unwrap();
     }
-    cluster.explain(cluster.wait_healthy(TIMEOUT * 10).await).unwrap();
 }
 
 /// Waits until the leader has made a backup on its timeline. Returns the number of backups.
@@ -207,6 +211,33 @@ async fn all_hosts_are_restored_twice() {
     let new = Cluster::prepare(Spec::generated(1)).await.unwrap();
     let generated = generate(&new, &new.nodes[0], &first, &["--scope", "demo"]).unwrap();
     assert_eq!(generated["bootstrap"]["dcs"]["backup"].get("second_repository"), None, "it has timeline 2");
+}
+
+#[tokio::test]
+async fn a_restore_of_all_hosts_does_not_lose_a_database_that_was_dropped_later() {
+    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+    let leader = &cluster.nodes[0];
+    has_backup(&cluster, leader).await;
+    leader.sql("create database shop").await.unwrap();
+    let time = moment(leader).await;
+    leader.sql("drop database shop").await.unwrap();
+    done(&cluster, &["backup", "check"]).await;
+    leader.kill();
+
+    let refused = Cluster::prepare(Spec::generated(1)).await.unwrap();
+    begin_restore(&refused, &repository, &["--to", &time]);
+    let advice = "generate the files again with --to ";
+    refused.wait_log(&refused.nodes[0], advice, TIMEOUT * 4).await.unwrap();
+    let log = refused.nodes[0].log();
+    let position =
+        log.split_once(advice).unwrap().1.split(|it: char| it != '/' && !it.is_ascii_hexdigit()).next();
+    drop(refused);
+    let new = Cluster::prepare(Spec::generated(1)).await.unwrap();
+    start_from(&new, &repository, &["--to", position.unwrap()]).await;
+    let limit = new.nodes[0].cell("select datconnlimit from pg_database where datname = 'shop'").await;
+    assert_eq!(limit.unwrap(), "-1");
 }
 
 /// The alarm names the table and the member with a good copy. The last good backup stays, and a restore uses it.

@@ -1,21 +1,33 @@
-//! Finds the last commit that a promoted server has replayed.
+//! Finds the last commit that a restored server has replayed. A recovery up to a time ends only at the next commit, and
+//! a `DROP DATABASE` has removed its files by then.
 
 use anyhow::Context as _;
 use matriarch_dcs::Lsn;
 
 use crate::waldump::{READ_TIMEOUT, waldump};
-use crate::{Paths, controldata, replication, run_blocking};
+use crate::{Paths, PostgresSession, controldata, replication, run_blocking};
 
 /// How much WAL is searched, in bytes. The server must have kept it.
 pub const RANGE: u64 = 64 << 20;
 /// By how much the search goes back each time, in bytes. It limits the output of `pg_waldump`.
 const STEP: u64 = 1 << 20;
 
-/// Returns the position of that commit. If the WAL that is left has none, returns its start, which is after the commit.
+/// Returns the position at which the recovery should have ended, if it has replayed a part of a `DROP DATABASE`.
 ///
 /// # Errors
-/// If the server was not promoted, or its WAL cannot be read.
-pub async fn find(paths: &Paths) -> anyhow::Result<Lsn> {
+/// If the server does not answer, or its WAL cannot be read.
+pub async fn before_dropped_database(
+    session: &PostgresSession,
+    paths: &Paths,
+) -> anyhow::Result<Option<Lsn>> {
+    if session.simple("SELECT FROM pg_catalog.pg_database WHERE datconnlimit = -2").await?.is_empty() {
+        return Ok(None);
+    }
+    find(paths).await.map(Some).context("a database was dropped just after that time, so name an earlier one")
+}
+
+/// Returns the position of that commit. If the WAL that is left has none, returns its start, which is after the commit.
+async fn find(paths: &Paths) -> anyhow::Result<Lsn> {
     let control = controldata::read(paths).await?;
     let (wal, timeline) = (paths.wal(), control.timeline);
     let history = run_blocking(move || replication::local_history(&wal, timeline)).await?;

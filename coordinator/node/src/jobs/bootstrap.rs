@@ -17,8 +17,8 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::start_stop::wait_ready;
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::{
-    ConnectTarget, Postmaster, conf, conninfo, controldata, files, foreign_servers, initdb, parameters,
-    paths, run_blocking, waldump,
+    ConnectTarget, Postmaster, conf, conninfo, controldata, files, foreign_servers, initdb, last_commit,
+    parameters, paths, run_blocking, waldump,
 };
 
 use crate::jobs::initdb_clone::CloneSource;
@@ -170,9 +170,9 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     run_blocking(move || files::write(&file, lines.as_bytes(), 0o600)).await?;
     conf::write_async(&settings.paths, &wanted).await?;
     let pauses = has_signal && pauses_at(&recovery_target(context).await);
-    let mut may_end_early = UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some()
+    let is_up_to_time = UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some()
         && matches!(&settings.node.bootstrap.method, BootstrapMethod::Custom(method) if method.stop_at_end_of_archive);
-    let mut without_target = None;
+    let (mut may_end_early, mut without_target) = (is_up_to_time, None);
     loop {
         let mut wanted = wanted.clone();
         let mut overrides = vec![
@@ -229,6 +229,9 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         context.progress.send_replace(CloneProgress::default());
         if ended {
             bootstrap::make_superuser(context, &target).await?;
+            if is_up_to_time && without_target.is_none() {
+                refuse_dropped_database(context, &target).await?;
+            }
             if has_signal {
                 let timeouts =
                     SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() };
@@ -246,6 +249,18 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
         if ended {
             return Ok(run_blocking(move || files::remove(&hba).map(drop)).await?);
         }
+    }
+}
+
+/// Fails if the recovery has run into a `DROP DATABASE` after its target time.
+async fn refuse_dropped_database(context: &JobContext, server: &ConnectTarget) -> anyhow::Result<()> {
+    let session = PostgresSession::open(server, SessionTimeouts::default()).await?;
+    match last_commit::before_dropped_database(&session, &context.settings.paths).await? {
+        Some(commit) => anyhow::bail!(
+            "a database was dropped just after the target time, and the recovery has lost it: generate the files again \
+             with --to {commit}"
+        ),
+        None => Ok(()),
     }
 }
 

@@ -8,26 +8,32 @@ use super::archiver::LONG_TIMEOUTS;
 use super::pgbackrest_info::BackupDatabase;
 use super::target::RestorePlan;
 
-/// pgBackRest restores each database with a lower OID.
-const FIRST_USER_OID: u32 = 16_384;
 /// The WAL has compressed pages, which a recovery writes even into a database that is left out. They are taken to grow
 /// by this factor.
 const WAL_GROWTH: u64 = 10;
 
-/// Returns the OIDs of the databases that a copy of this one does not need. `None` if the name has another OID than in
-/// the backup: that database may have been renamed, or be a copy of another one.
-pub(super) async fn needless(
+/// The databases of a copy that is made for one of them.
+pub(super) struct Selection {
+    /// The OIDs of those that are not needed. The templates are always restored.
+    pub left_out: Vec<u32>,
+    /// The one in which the copy is examined, because the wanted one may not exist at the target.
+    pub entry: String,
+}
+
+/// Selects what a copy of this database needs. `None` if the name has another OID than in the backup: that database may
+/// have been renamed, or be a copy of another one.
+pub(super) async fn select(
     settings: &Settings,
     name: &str,
     in_backup: &[BackupDatabase],
-) -> Option<Vec<u32>> {
+) -> Option<Selection> {
     let wanted = in_backup.iter().find(|it| it.name == name)?;
     let session = PostgresSession::open(&settings.local(), LONG_TIMEOUTS).await.ok()?;
-    let sql = "SELECT FROM pg_database WHERE datname = $1 AND oid <> $2";
-    let successors = session.query(sql, &[&name, &wanted.oid]).await.ok()?;
-    let kept = [name, &settings.node.postgresql.database, "postgres", "template0", "template1"];
-    let others = in_backup.iter().filter(|it| !kept.contains(&&*it.name) && it.oid >= FIRST_USER_OID);
-    successors.is_empty().then(|| others.map(|it| it.oid).collect())
+    let sql = "SELECT coalesce((SELECT datname FROM pg_database WHERE oid = 1 AND datallowconn), current_database())
+        WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = $1 AND oid <> $2)";
+    let entry: String = session.query(sql, &[&name, &wanted.oid]).await.ok()?.first()?.try_get(0).ok()?;
+    let others = in_backup.iter().filter(|it| ![name, &entry].contains(&it.name.as_str()));
+    Some(Selection { left_out: others.map(|it| it.oid).collect(), entry })
 }
 
 /// Returns the expected size of a copy, in bytes. It grows while it replays the WAL since the backup, to about the

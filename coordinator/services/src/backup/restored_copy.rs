@@ -18,7 +18,7 @@ use matriarch_postgres::{files, last_commit, run_blocking};
 use tokio::sync::{oneshot, watch};
 
 use super::archiver::{LONG_TIMEOUTS, query_value};
-use super::copy_size;
+use super::copy_size::{self, Selection};
 use super::dump::Dumper;
 use super::recovery::{
     RunningCopy, {self},
@@ -303,8 +303,11 @@ impl ServedCopy {
         let (tool, mut plan) = self.choose(order).await?;
         if let Some(database) = order.database() {
             let in_backup = tool.details(&plan.backup.label).await?.databases;
-            plan.left_out =
-                copy_size::needless(&self.settings, database, &in_backup).await.unwrap_or_default();
+            if let Some(Selection { left_out, entry }) =
+                copy_size::select(&self.settings, database, &in_backup).await
+            {
+                (plan.left_out, self.server.address) = (left_out, self.server.address.in_database(&entry));
+            }
         }
         (self.copy.backup, self.copy.size) = (plan.backup.label.clone(), plan.backup.size);
         (self.copy.timeline, self.copy.earlier_version) = (plan.timeline, plan.earlier_version);
@@ -350,8 +353,7 @@ impl ServedCopy {
         self.reach(order, tool, plan).await
     }
 
-    /// Restores and recovers the copy. A recovery up to a time ends only at the next commit, and `DROP DATABASE` has
-    /// removed its files by then. So it is repeated up to the commit before.
+    /// Restores and recovers the copy, a second time if the first has run into a `DROP DATABASE`.
     async fn reach(
         &self,
         order: &CopyOrder,
@@ -359,11 +361,13 @@ impl ServedCopy {
         mut plan: RestorePlan,
     ) -> anyhow::Result<(RunningCopy, Option<String>)> {
         let recovered = self.recover(self.restore(order, tool, plan.clone()).await?).await?;
-        if !matches!(plan.target, RecoveryTarget::Time(_)) || !self.has_half_dropped_database().await? {
+        if !matches!(plan.target, RecoveryTarget::Time(_)) {
             return Ok(recovered);
         }
-        let commit = last_commit::find(&self.server.paths).await;
-        let commit = commit.context("a database was dropped just after that time, so name an earlier one")?;
+        let session = PostgresSession::open(&self.server.address, LONG_TIMEOUTS).await?;
+        let Some(commit) = last_commit::before_dropped_database(&session, &self.server.paths).await? else {
+            return Ok(recovered);
+        };
         tracing::info!(
             "a database was dropped just after the target, so the copy is restored up to {commit}"
         );
@@ -372,11 +376,6 @@ impl ServedCopy {
         drop(recovered);
         self.begin_again(&plan).await?;
         self.recover(self.restore(order, tool, plan).await?).await
-    }
-
-    async fn has_half_dropped_database(&self) -> anyhow::Result<bool> {
-        let session = PostgresSession::open(&self.server.address, LONG_TIMEOUTS).await?;
-        Ok(!session.simple("SELECT FROM pg_catalog.pg_database WHERE datconnlimit = -2").await?.is_empty())
     }
 
     /// Empties the directory for another try.
