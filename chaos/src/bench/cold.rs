@@ -160,11 +160,12 @@ async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
     let (clients, mut counts) = (Clients::start(leader.postgres, scale), [Vec::new(), Vec::new()]);
     let mut cpu_times = [Duration::ZERO; 2];
     sleep(COST_WINDOW).await;
-    for _ in 0..COST_PAIRS {
-        for ((nofailover, counts), cpu_time) in [true, false].into_iter().zip(&mut counts).zip(&mut cpu_times)
-        {
+    for pair in 0..COST_PAIRS {
+        // The order alternates, so that a trend of the rate does not count as a cost.
+        for warms in [pair.is_multiple_of(2), !pair.is_multiple_of(2)] {
+            let (counts, cpu_time) = (&mut counts[usize::from(warms)], &mut cpu_times[usize::from(warms)]);
             for standby in &standbys {
-                standby.edit(&json!({"tags": {"nofailover": nofailover}}))?;
+                standby.edit(&json!({"tags": {"nofailover": !warms}}))?;
                 standby.signal(Signal::HUP);
             }
             let before = daemons_cpu_time(cluster)?;
