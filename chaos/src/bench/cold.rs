@@ -154,25 +154,35 @@ async fn change_leader(
     ))
 }
 
+/// The windows with warming, or those without it.
+#[derive(Default)]
+struct Windows {
+    /// The statements of each.
+    counts: Vec<u64>,
+    /// The CPU time of the daemons in all of them.
+    cpu_time: Duration,
+}
+
 /// Compares the leader's rate in turns with standbys that follow its working set, and with ones that may not lead.
 async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
     let (leader, standbys) = cluster.roles().await?;
-    let (clients, mut counts) = (Clients::start(leader.postgres, scale), [Vec::new(), Vec::new()]);
-    let mut cpu_times = [Duration::ZERO; 2];
+    let clients = Clients::start(leader.postgres, scale);
+    let (mut without, mut with) = (Windows::default(), Windows::default());
     sleep(COST_WINDOW).await;
     for pair in 0..COST_PAIRS {
         // The order alternates, so that a trend of the rate does not count as a cost.
         for warms in [pair.is_multiple_of(2), !pair.is_multiple_of(2)] {
-            let (counts, cpu_time) = (&mut counts[usize::from(warms)], &mut cpu_times[usize::from(warms)]);
+            let windows = if warms { &mut with } else { &mut without };
             for standby in &standbys {
                 standby.edit(&json!({"tags": {"nofailover": !warms}}))?;
                 standby.signal(Signal::HUP);
             }
             let before = daemons_cpu_time(cluster)?;
-            counts.push(clients.count_for(COST_WINDOW).await);
-            *cpu_time += daemons_cpu_time(cluster)?.saturating_sub(before);
+            windows.counts.push(clients.count_for(COST_WINDOW).await);
+            windows.cpu_time += daemons_cpu_time(cluster)?.saturating_sub(before);
         }
     }
+    let (counts, cpu_times) = ([without.counts, with.counts], [without.cpu_time, with.cpu_time]);
     let [without, with] = counts.each_ref().map(|counts| counts.iter().sum::<u64>() as f64);
     ensure!(without > 0.0, "no statement has succeeded");
     println!(
