@@ -105,7 +105,9 @@ pub async fn backup(access: &ClusterAccess, verb: &BackupCommand) -> anyhow::Res
         BackupCommand::List { details: true, .. } => {
             let BackupCatalog { error, error_output, .. } = read(access, leader).await?;
             let text = [error_output, error].into_iter().find(|text| !text.is_empty());
-            say(text.as_deref().unwrap_or("The last job has not failed."))
+            say(text
+                .as_deref()
+                .unwrap_or("The leader knows of no failed job. A restart of its daemon forgets them."))
         }
         BackupCommand::List { format, .. } => {
             let state = catalog(access, leader).await?;

@@ -149,7 +149,11 @@ async fn make_copy(
     {
         Ok(copy) => copy,
         Err(file) => {
-            say(format!("The table is in {file} on {}, and the copy is removed. To load it:", leader.name))?;
+            say("Views and other tables' foreign keys are not dumped. A restore without --table has them.")?;
+            say(format!(
+                "The table is in {file} on {}, and the copy is removed. Load it as the system user of Postgres:",
+                leader.name
+            ))?;
             return report::result(|| json!({"file": file}), format!("  pg_restore -d DATABASE {file}"));
         }
     };
