@@ -62,8 +62,6 @@ pub struct PageRecord {
     pub(super) scan: Option<Scan>,
     /// When the last scan ended, and the bytes that it has read.
     pub(super) verified: Option<(u64, u64)>,
-    /// A scan has read each file that has not changed since this time.
-    pub(super) read_since: u64,
     /// True from a reboot of a large member until a scan has ended.
     pub(super) is_unverified: bool,
     /// True from a reboot until a scan has read the files that may have changed unseen. Statements wait for that.
@@ -149,7 +147,7 @@ impl PageRecord {
 
     /// Begins the scan that follows the first comparison after a reboot. A cache may have hidden a bad write so far.
     /// After a crash, a large member first reads the files that were written last, because statements wait only for
-    /// those. After a shutdown, it reads those that were written since their last scan.
+    /// those.
     pub(super) fn scan_after_boot(&mut self, is_small: bool, may_scan: bool) {
         if !is_small && !may_scan {
             if self.scan.is_none() {
@@ -157,19 +155,12 @@ impl PageRecord {
             }
             return;
         }
-        let since = match self.disturbed_since {
-            _ if is_small => 0,
-            Some(since) => since,
-            None => self.read_since,
-        };
+        let since = self.disturbed_since.filter(|_| !is_small).unwrap_or(0);
         // After a second crash, the files of the first one are still in doubt.
         let earlier = self.scan.as_ref().filter(|_| self.is_scan_awaited).map(|scan| scan.changed_since);
         self.scan_from_start(ScanReason::Start);
         self.is_scan_awaited |= is_small || self.disturbed_since.is_some();
         self.is_unverified |= !is_small;
-        if self.disturbed_since.is_some() {
-            self.read_since = 0;
-        }
         if let Some(scan) = &mut self.scan {
             scan.changed_since = earlier.map_or(since, |earlier| earlier.min(since));
         }
@@ -183,14 +174,8 @@ impl PageRecord {
         if was_awaited || self.is_unverified {
             self.hold_statements();
         }
-        let has_read_enough = scan.changed_since <= self.read_since && self.damaged.is_empty();
-        if has_read_enough {
-            self.read_since = scan.began;
-        }
         if scan.changed_since > 0 && self.damaged.is_empty() {
-            self.is_unverified &= !has_read_enough;
-            let is_urgent = self.is_unverified || scan.reason > ScanReason::Start;
-            self.scan_from_start(if is_urgent { scan.reason } else { ScanReason::Schedule });
+            self.scan_from_start(scan.reason);
             return true;
         }
         if scan.changed_since > 0 {
@@ -324,19 +309,20 @@ mod tests {
     }
 
     #[test]
-    fn after_a_shutdown_fitness_waits_for_the_files_that_were_written_since_their_scan() {
-        let mut record = PageRecord { read_since: 100, ..PageRecord::default() };
+    fn after_a_shutdown_fitness_waits_for_all_files_even_if_they_were_just_scanned() {
+        let mut record = PageRecord::default();
+        record.scan_from_start(ScanReason::Schedule);
+        record.finish_scan();
         record.scan_after_boot(false, true);
         assert!(record.is_unverified && !record.is_check_pending());
-        assert_eq!(record.scan.as_ref().unwrap().changed_since, 100);
+        assert_eq!(record.scan.as_ref().unwrap().changed_since, 0);
         record.finish_scan();
-        assert!(!record.is_unverified && record.read_since > 100);
-        assert_eq!(record.scan.unwrap().reason, ScanReason::Schedule);
+        assert!(!record.is_unverified && record.scan.is_none());
     }
 
     #[test]
     fn a_shutdown_does_not_shorten_the_scan_after_a_crash() {
-        let mut record = after_a_crash(100, PageRecord { read_since: 500, ..PageRecord::default() });
+        let mut record = after_a_crash(100, PageRecord::default());
         record.finish_scan();
         record.scan_after_boot(false, true);
         assert!(record.is_unverified && record.scan.unwrap().changed_since == 0);
