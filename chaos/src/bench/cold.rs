@@ -163,6 +163,16 @@ struct Windows {
     cpu_time: Duration,
 }
 
+impl Windows {
+    fn statements(&self) -> f64 {
+        self.counts.iter().sum::<u64>() as f64
+    }
+
+    fn cpu_percent(&self) -> f64 {
+        100.0 * self.cpu_time.div_duration_f64(COST_WINDOW) / self.counts.len() as f64
+    }
+}
+
 /// Compares the leader's rate in turns with standbys that follow its working set, and with ones that may not lead.
 async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
     let (leader, standbys) = cluster.roles().await?;
@@ -182,15 +192,14 @@ async fn measure_cost(cluster: &Cluster, scale: u64) -> anyhow::Result<()> {
             windows.cpu_time += daemons_cpu_time(cluster)?.saturating_sub(before);
         }
     }
-    let (counts, cpu_times) = ([without.counts, with.counts], [without.cpu_time, with.cpu_time]);
-    let [without, with] = counts.each_ref().map(|counts| counts.iter().sum::<u64>() as f64);
-    ensure!(without > 0.0, "no statement has succeeded");
+    ensure!(without.statements() > 0.0, "no statement has succeeded");
     println!(
-        "cost for the leader: {:.1} % (statements without and with warming: {counts:?})",
-        100.0 - 100.0 * with / without
+        "cost for the leader: {:.1} % (statements without warming: {:?}, with it: {:?})",
+        100.0 - 100.0 * with.statements() / without.statements(),
+        without.counts,
+        with.counts
     );
-    let [without, with] =
-        cpu_times.map(|time| 100.0 * time.div_duration_f64(COST_WINDOW) / COST_PAIRS as f64);
+    let (without, with) = (without.cpu_percent(), with.cpu_percent());
     println!("the three daemons use {without:.1} % of a core without warming, and {with:.1} % with it");
     Ok(())
 }

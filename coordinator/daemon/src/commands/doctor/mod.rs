@@ -381,7 +381,9 @@ fn check_fencer(paths: &Paths, service: &ServiceLimits) -> DoctorFinding {
         missing.push("take real-time priority (LimitRTPRIO=40)");
     }
     if missing.is_empty() {
-        return fine("matriarch-fencer is installed, and may lock its memory and take real-time priority");
+        return fine(
+            "matriarch-fencer is installed, and its limits are set; the log says if the kernel refuses them",
+        );
     }
     warning(format!(
         "matriarch-fencer started from here may not {}, so a busy host can delay it: allow this in the service's unit",
