@@ -46,6 +46,7 @@ fn samples() -> Vec<Reason> {
         Reason::FollowRemote,
         Reason::DemoteCluster,
         Reason::WaitForPartner("it has not answered yet".into()),
+        Reason::WaitForFollower("west has not answered yet".into()),
         Reason::PartnerLeads,
         Reason::PartnerIsStandby,
         Reason::WaitForBootstrap,

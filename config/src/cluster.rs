@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::check::{self, CheckedDocument, DocumentKind};
+use crate::followers::{Follower, Followers};
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::tree::YamlNode;
 use crate::{
@@ -45,6 +46,9 @@ pub struct ClusterConfig {
     /// The cluster that takes over if this one is lost (`partner_cluster`). It has a host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partner_cluster: Option<StandbyCluster>,
+    /// The other standby clusters that have made themselves known (`followers`).
+    #[serde(default, skip_serializing_if = "Followers::is_empty")]
+    pub followers: Followers,
     /// The promotions of this cluster and its partner (`generations`).
     #[serde(default, skip_serializing_if = "Generations::is_empty")]
     pub generations: Generations,
@@ -195,6 +199,7 @@ impl Default for ClusterConfig {
             failsafe_mode: false,
             standby_cluster: None,
             partner_cluster: None,
+            followers: Followers::new(),
             generations: Generations::default(),
             use_pg_rewind: false,
             unreadable: Vec::new(),
@@ -239,6 +244,7 @@ impl ClusterConfig {
             tree.replace_invalid(path, &good);
         }
         let mut config = Self::read(&tree);
+        config.followers = Follower::read_all(document);
         config.generations = Generations::read(document);
         config.document = document.clone();
         config.in_force = tree.to_json();

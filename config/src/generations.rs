@@ -61,6 +61,12 @@ impl Generations {
         other.0.last().is_none_or(|last| earlier.contains(last))
     }
 
+    /// True if this list has a promotion that `other` lacks.
+    #[must_use]
+    pub fn is_news_to(&self, other: &Self) -> bool {
+        !self.is_empty() && self != other && !other.is_after(self)
+    }
+
     /// The lowest timeline number that a promotion may use.
     #[must_use]
     pub fn first_timeline(&self) -> u32 {

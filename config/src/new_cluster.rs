@@ -112,6 +112,13 @@ pub const WITNESS_PASSWORD_FILE: &str = "witness";
 pub const AUTHORITY_FILE: &str = "authority.pem";
 
 impl NewNode {
+    /// Returns the hosts of all members, and the other names that its certificate gets.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+        let names = self.changes.as_ref().and_then(|it| it.pointer("/matriarch/tls/names")?.as_array());
+        let names = names.into_iter().flatten().filter_map(serde_json::Value::as_str);
+        self.others.iter().chain([&self.host]).map(String::as_str).chain(names)
+    }
+
     fn ip(&self) -> Option<IpAddr> {
         self.host.trim_matches(['[', ']']).parse().ok()
     }

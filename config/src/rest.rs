@@ -149,6 +149,8 @@ pub struct CtlSection {
     pub insecure: bool,
     /// The CA certificate of the servers.
     pub cacert: Option<PathBuf>,
+    /// True if that is the authority of this cluster, which signs only its members.
+    pub has_own_authority: bool,
     /// Members verify each other's certificates: `ctl` has its own CA or client certificate.
     pub checks_members: bool,
     /// The client certificate.
@@ -174,6 +176,7 @@ impl CtlSection {
             // `restapi.cafile` may be the CA of the clients only.
             checks_members: read::path(tree, "ctl.certfile").is_some()
                 || (named.is_some() && !read::boolean(tree, "ctl.insecure", false)),
+            has_own_authority: named.is_some() && named == keyring::root_file(tree),
             cacert: named.or_else(|| read::path(tree, "restapi.cafile")),
             certfile: read::path(tree, "ctl.certfile"),
             keyfile: read::path(tree, "ctl.keyfile"),

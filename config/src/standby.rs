@@ -26,6 +26,12 @@ impl StandbyCluster {
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         self.host.iter().flat_map(|hosts| hosts.split(',')).map(str::trim).filter(|host| !host.is_empty())
     }
+
+    /// True if both name the same server.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.port == other.port && self.hosts().any(|host| other.hosts().any(|it| it == host))
+    }
 }
 
 /// The recovery parameters that the leader of a standby cluster takes from this section.

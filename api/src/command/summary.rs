@@ -69,6 +69,7 @@ fn operation(request: &OperationRequest) -> Option<String> {
         OperationRequest::Credentials { change: KeyringChange::TlsOn } => "tls on",
         OperationRequest::Credentials { change: KeyringChange::TlsOff } => "tls off",
         OperationRequest::Credentials { change: KeyringChange::Authority } => "tls new-authority",
+        OperationRequest::Credentials { change: KeyringChange::Names } => "tls new-names",
         OperationRequest::Credentials { change: KeyringChange::Passwords } => "new-passwords",
         OperationRequest::MemberRemoval { member } => return Some(format!("member remove {member}")),
         OperationRequest::MajorUpgrade(upgrade) => match upgrade.action {

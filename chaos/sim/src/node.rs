@@ -438,6 +438,7 @@ impl SimNode {
                     - self.faults.wall_ahead,
             )
         };
+        let (silence, fencer) = (daemon.members.silence.clone(), daemon.asking.answer.clone());
         let view = daemon.store.view.as_ref();
         let without_operation =
             |view: &Arc<ClusterView>| Arc::new(ClusterView { operation: None, ..ClusterView::clone(view) });
@@ -520,10 +521,8 @@ impl SimNode {
             },
             peers: daemon.members.peers.clone(),
             partner: daemon.members.partner.clone(),
-            leader_host: LeaderHost {
-                silence: daemon.members.silence.clone(),
-                fencer: daemon.asking.answer.clone(),
-            },
+            followers: None,
+            leader_host: LeaderHost { silence, fencer },
             requests: OpenRequests {
                 open: daemon.requests.clone(),
                 shutdown: daemon.ending.clone(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 28] = [
+pub const ELSEWHERE: [(&str, &str, &str); 29] = [
     ("WasMember", "random scripts unmount no volume", "volume-missing"),
     ("VolumeAppeared", "random scripts unmount no volume", "volume-missing"),
     (
@@ -13,6 +13,7 @@ pub const ELSEWHERE: [(&str, &str, &str); 28] = [
         "damaged-control-file-of-a-standby",
     ),
     ("WaitForPartner", "random scripts have one cluster", "partner-unreachable"),
+    ("WaitForFollower", "random scripts have one cluster", "follower-takes-over"),
     ("PartnerIsStandby", "random scripts have one cluster", "partner-demotion-undone"),
     ("PartnerLeads", "random scripts have one cluster", "partner-has-taken-over"),
     (

@@ -354,6 +354,11 @@ impl World {
             "failsafe_mode" => settings.failsafe_mode = value == "true",
             "check_timeline" => settings.failover.check_timeline = value == "true",
             "partner" => settings.partner_cluster = standby(value),
+            // It never answers.
+            "follower" => {
+                let follower = serde_json::json!({"west": {"host": "far", "port": 5432, "state": value}});
+                settings.followers = serde_json::from_value(follower).unwrap_or_default();
+            }
             "standby" => {
                 let before = settings.clone();
                 settings.standby_cluster = standby(value);

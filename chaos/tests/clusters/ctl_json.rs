@@ -75,6 +75,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("tls off", "--force", 1),
     ("tls on", "--force", 0),
     ("tls new-authority", "--force", 0),
+    ("tls new-names", "--force", 0),
     ("new-passwords", "--force", 0),
     // The last operation must fail, as in the samples of the last release.
     ("upgrade", "--to 99 --check", 1),

@@ -129,6 +129,65 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
     east.explain(has_kept.await).unwrap();
 }
 
+/// Waits until the settings of `source` have these states of followers.
+async fn has_followers(source: &Cluster, wanted: &[&str]) {
+    let what = format!("the followers {wanted:?}");
+    let has_them = until(TIMEOUT, &what, async || {
+        let settings: Value = serde_json::from_str(&source.store.get("config").await?.unwrap().value)?;
+        let followers = settings["followers"].as_object().into_iter().flatten();
+        Ok(followers.map(|(_, it)| it["state"].as_str()).eq(wanted.iter().copied().map(Some)).then_some(()))
+    });
+    source.explain(has_them.await).unwrap();
+}
+
+/// Waits until `why` has these words.
+async fn says(cluster: &Cluster, words: &str) {
+    let has_words = until(TIMEOUT, words, async || {
+        Ok(cluster.matriarchctl(&["why", "-f", "json"]).await?.out.contains(words).then_some(()))
+    });
+    cluster.explain(has_words.await).unwrap();
+}
+
+#[tokio::test]
+async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
+    let east = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let (primary, _) = east.roles().await.unwrap();
+    primary.sql("create table marks (mark text)").await.unwrap();
+    clients::tables(primary).await.unwrap();
+    let hosts: Vec<String> = east.servers().iter().map(|server| server.ip().to_string()).collect();
+    let source = json!({"standby_cluster": {"host": hosts.join(","), "port": primary.postgres.port()}});
+    let standby_cluster = async |mark| {
+        let cluster = Cluster::start(Spec::generated(1).dcs(&source)).await.unwrap();
+        settled([&east, &cluster], mark).await;
+        has_followers(&east, &["following"]).await;
+        cluster
+    };
+
+    // A promotion beside a running primary is a test, or a migration.
+    let (test, started) = (standby_cluster("test").await, "select pg_postmaster_start_time()");
+    let before = primary.cell(started).await.unwrap();
+    done(&test, &["promote-cluster", "--force"]).await;
+    has_followers(&east, &[]).await;
+    assert_eq!(primary.cell(started).await.unwrap(), before, "{}", east.report());
+    drop(test);
+
+    let west = standby_cluster("west").await;
+    east.nodes.iter().for_each(matriarch_chaos::ClusterNode::kill);
+    done(&west, &["promote-cluster", "--force"]).await;
+    west.nodes[0].kill();
+    let writers = RunningClients::inserting(None, &east.servers(), 4, &HistoryWriter::new(Moment::now()));
+    east.nodes.iter().for_each(|node| node.start().unwrap());
+    says(&east, "may have taken over").await;
+    west.nodes[0].start().unwrap();
+    has_followers(&east, &["took_over"]).await;
+    says(&east, "run matriarchctl pair-cluster").await;
+    west.wait_answer(&west.nodes[0], "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
+    done(&east, &["pair-cluster", "--with", &file(&west)]).await;
+    follows(&east, &west, "back").await;
+    has_followers(&east, &[]).await;
+    assert!(writers.stop().await.inserts.iter().all(|row| row.outcome != AttemptOutcome::Ok));
+}
+
 /// Waits until exactly one cluster takes writes, and all members of both have its last row. Returns that cluster first.
 async fn settled<'a>(clusters: [&'a Cluster; 2], mark: &str) -> [&'a Cluster; 2] {
     let is_settled = until(TIMEOUT * 2, "one cluster that follows the other", async || {

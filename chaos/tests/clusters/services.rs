@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::backups::{TIMEOUT, ctl, done};
 
 /// All services outside Kubernetes, each with the name that people see.
-const SERVICES: [(&str, &str); 20] = [
+const SERVICES: [(&str, &str); 22] = [
     ("AccessRules", "watch of access rules"),
     ("Archive", "archive"),
     ("Backups", "backups"),
@@ -30,6 +30,8 @@ const SERVICES: [(&str, &str); 20] = [
     ("Sessions", "watch of sessions"),
     ("SettingsFile", "settings file"),
     ("Statistics", "statistics"),
+    ("Announcement", "announcement to the source"),
+    ("Followers", "watch of followers"),
     ("StrayPrimaries", "watch for stray primaries"),
     ("Warming", "cache warming"),
 ];

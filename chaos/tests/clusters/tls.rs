@@ -212,6 +212,42 @@ async fn a_running_cluster_gets_tls_behind_haproxy() {
     assert_eq!(psql(&cluster, &connection_string(&cluster).await, "select 1").await.unwrap(), "1");
 }
 
+#[tokio::test]
+async fn a_name_outside_the_authority_waits_until_the_clients_trust_it() {
+    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
+    let connect = async |mode: &str, root: &Path| {
+        let (ip, root) = (leader.postgres.ip(), root.display());
+        let target =
+            format!("host=db.example.org hostaddr={ip} user=postgres sslmode={mode} sslrootcert={root}");
+        psql(&cluster, &target, "select 1").await
+    };
+    let is_told = async |words: &str| {
+        let lists = async || {
+            Ok(cluster.matriarchctl(&["why", "-f", "json"]).await?.out.contains(words).then_some(()))
+        };
+        cluster.explain(until(TIMEOUT, words, lists).await).unwrap();
+    };
+    let [first, second] = ["first.crt", "second.crt"].map(|name| cluster.dir().join(name));
+    std::fs::copy(leader.root_certificate(), &first).unwrap();
+    for node in &cluster.nodes {
+        node.edit(&json!({"matriarch": {"tls": {"names": ["db.example.org"]}}})).unwrap();
+        node.signal(Signal::HUP);
+    }
+    is_told("run matriarchctl tls new-authority").await;
+    refused(&cluster, &["tls", "new-names", "--force"], "new-authority first").await;
+    done(&cluster, &["tls", "new-authority", "--force"]).await;
+    is_told("run matriarchctl tls new-names").await;
+    connect("verify-ca", &first).await.unwrap();
+    std::fs::copy(leader.root_certificate(), &second).unwrap();
+    done(&cluster, &["tls", "new-names", "--force"]).await;
+    let has_name = async || Ok(Some(connect("verify-full", &second).await?));
+    cluster.explain(until(TIMEOUT, "a certificate with the name", has_name).await).unwrap();
+    done(&cluster, &["tls", "new-authority", "--force"]).await;
+    connect("verify-full", &second).await.unwrap();
+    wait_encrypted(&cluster, "1").await;
+}
+
 /// The application keeps the first `root.crt`.
 #[tokio::test]
 async fn certificates_the_authority_and_the_passwords_change_under_load() {

@@ -108,7 +108,8 @@ def run(machine):
     play(n1, Page("operate/tls.md").block("hostnossl"))
     rules = "select count(*) from pg_hba_file_rules where type in ('hostssl', 'hostnossl')"
     until("the new rules", lambda: all(sql(host, rules).strip() == "0" for host in members))
-    for run, change in [(play, "tls off"), (play, "tls on"), (show, "tls new-authority"), (show, "new-passwords")]:
+    certificates = [(play, "tls off"), (play, "tls on"), (show, "tls new-authority"), (play, "tls new-names")]
+    for run, change in [*certificates, (show, "new-passwords")]:
         run(n1, Page("operate/tls.md").block(change), "Success")
     healthy(members)
 

@@ -10,12 +10,11 @@ from outputs import MACHINE, TABLE
 def run(machine):
     (host,) = machine.boot(laptop=1)
     page = Page("tutorial.md")
-    host.run("useradd -m reader; mkdir -p /home/reader/clone/packaging; chown -R reader /home/reader")
-    host.write("~/clone/packaging/haproxy.cfg", (machine.clone / "packaging/haproxy.cfg").read_text(), "reader")
-    host.run("cd ~/clone", user="reader")
+    # The programs must work without the checkout.
+    host.run(f"useradd -m reader; mount -t tmpfs none {machine.clone}")
 
     def typed(words, shows=""):
-        return play(host, page.block(words), shows, user="reader", fill={"cargo build --workspace": ":"})
+        return play(host, page.block(words), shows, user="reader")
 
     def shown(words, shows="", **options):
         return show(host, page.block(words), shows, user="reader", **options)
@@ -39,6 +38,7 @@ def run(machine):
     for address in ["127.88.0.12", "127.88.0.13"]:
         until("the row", lambda: host.run(f"psql -h {address} -U postgres -Atc 'table t'", user="reader"))
     shown("-p 5433", "|t|1")
+    assert "matriarch" in host.run("psql -h 127.88.0.5 -U postgres -Atc 'show shared_preload_libraries'", user="reader")
     shown("switchover", 'Successfully switched over to "n2"', omit=TABLE)
     settled()
     typed("tail -3")

@@ -31,6 +31,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
         "The slot to stream from them, after they have taken over.",
     ),
     dynamic(
+        "followers",
+        ValueType::Anything,
+        "",
+        "The other standby clusters that stream from this one. matriarch adds them; delete one that is gone.",
+    ),
+    dynamic(
         "generations",
         ValueType::Anything,
         "",

@@ -17,8 +17,8 @@ use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
 use crate::{
-    election, failsafe, hung_standby, leader, obsolete_data, operation, partner, replica, store_rollback,
-    unblock, update_memory, without_store,
+    election, failsafe, followers, hung_standby, leader, obsolete_data, operation, partner, replica,
+    store_rollback, unblock, update_memory, without_store,
 };
 
 /// Decides what this node does next.
@@ -28,9 +28,14 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let memory = update_memory::update(memory, observation);
     let observation = &*store_rollback::with_rollback_state(observation, &memory);
     let before = observation.takeover.is_some().then(|| memory.clone());
+    let before_followers = (!observation.settings.followers.is_empty()).then(|| memory.clone());
     let decision = match observation.settings.partner_cluster {
         Some(_) => partner::check(observation, memory.clone(), choose_rule(observation, memory)),
         None => choose_rule(observation, memory),
+    };
+    let decision = match before_followers {
+        Some(before) => followers::check(observation, before, decision),
+        None => decision,
     };
     // A promise to a leader in failsafe mode overrides every decision.
     let decision = failsafe::keep_promise(observation, decision);

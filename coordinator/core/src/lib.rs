@@ -16,6 +16,7 @@ mod election;
 mod failsafe;
 mod failure;
 mod fitness;
+mod followers;
 mod hung_standby;
 mod leader;
 mod memory;
@@ -68,11 +69,11 @@ pub use memory::{
 };
 pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,
-    FailsafeState, FailsafeVoters, FencerAnswer, HeldLease, Job, JobOutcome, JobsState, LeaderHistory,
-    LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation, OldRecords, OpenRequests,
-    OperatorRequest, OwnPromise, PartnerAnswer, PartnerPrimary, PartnerState, Peer, PeerReply, ReinitCheck,
-    RemovedWal, RequestedAction, RestoredStore, Storage, StoreState, SyncWrites, TakeoverState, ThisNode,
-    Timelines, WalSpace,
+    FailsafeState, FailsafeVoters, FencerAnswer, FollowerAnswer, FollowerAnswers, HeldLease, Job, JobOutcome,
+    JobsState, LeaderHistory, LeaderHost, LeaderKeyState, LeaderSilence, MemberPromise, Observation,
+    OldRecords, OpenRequests, OperatorRequest, OwnPromise, PartnerAnswer, PartnerPrimary, PartnerState, Peer,
+    PeerReply, ReinitCheck, RemovedWal, RequestedAction, RestoredStore, Storage, StoreState, SyncWrites,
+    TakeoverState, ThisNode, Timelines, WalSpace,
 };
 pub use obstacle::Obstacle;
 pub use partner::{CHOOSE_CLUSTER, PARTNER};

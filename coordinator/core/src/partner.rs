@@ -100,11 +100,7 @@ pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Deci
             _ => ask(seen, decision, POLL_INTERVAL),
         };
     }
-    let starts_primary = decision
-        .steps
-        .iter()
-        .any(|step| matches!(step, Step::Begin(Task::Promote { .. } | Task::RestartInPlace { .. })));
-    if starts_primary {
+    if starts_primary(&decision) {
         return before_writes(seen, before).unwrap_or(decision);
     }
     if !seen.is_primary() || !seen.holds_lease() {
@@ -121,6 +117,18 @@ pub fn check(seen: &Observation, before: Memory, mut decision: Decision) -> Deci
         return decision;
     }
     ask(seen, decision, IDLE_INTERVAL)
+}
+
+/// True if the server takes writes after this decision, and did not before.
+pub fn starts_primary(decision: &Decision) -> bool {
+    let starts =
+        |step: &Step| matches!(step, Step::Begin(Task::Promote { .. } | Task::RestartInPlace { .. }));
+    decision.steps.iter().any(starts)
+}
+
+/// True if this node has lately seen its cluster at work.
+pub fn is_failover(seen: &Observation, memory: &Memory) -> bool {
+    memory.partner.in_service_at.is_some_and(|at| seen.now.since(at) < IN_SERVICE_TIME)
 }
 
 /// True if the settings lack a change of the partner's members, or a promotion of the primary that this cluster
@@ -143,13 +151,13 @@ fn before_writes(seen: &Observation, mut memory: Memory) -> Option<Decision> {
         (memory.partner.waits_since, memory.partner.asked_at) = (Some(seen.now), None);
     }
     let (since, own) = (memory.partner.waits_since.unwrap_or(seen.now), &seen.settings.generations);
-    let is_failover = memory.partner.in_service_at.is_some_and(|at| seen.now.since(at) < IN_SERVICE_TIME);
+    let is_failover = is_failover(seen, &memory);
     let why = match answer(seen, since).map(|answer| (&answer.state, &answer.generations)) {
         Some((_, theirs)) if theirs.is_after(own) => return Some(follow(seen, memory)),
         Some((PartnerState::Primary(_), theirs)) if is_failover && own.is_after(theirs) => return None,
         Some((PartnerState::Primary(_), _)) => alloc::format!("it takes writes, so {CHOOSE_CLUSTER}"),
         Some(_) if is_failover => return None,
-        Some((_, theirs)) if !theirs.is_empty() && theirs != own && !own.is_after(theirs) => {
+        Some((_, theirs)) if theirs.is_news_to(own) => {
             alloc::format!("both clusters were promoted, so {CHOOSE_CLUSTER}")
         }
         Some((PartnerState::Standby, _)) => return None,

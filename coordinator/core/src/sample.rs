@@ -121,6 +121,7 @@ pub fn standby(settings: ClusterConfig, view: ClusterView, slots: Vec<Replicatio
         peers: Arc::default(),
         leader_host: crate::LeaderHost::default(),
         partner: None,
+        followers: None,
         requests: Default::default(),
     }
 }

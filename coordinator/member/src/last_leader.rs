@@ -22,6 +22,8 @@ pub struct Outage {
     unnoticed: Duration,
     /// Its last state.
     state: Reported<PostgresState>,
+    /// Why it was unfit to lead.
+    unfit: Option<String>,
     /// The lease ran out.
     expired: bool,
     /// Its daemon has answered since. Otherwise a standby has deleted the key of a silent leader.
@@ -50,9 +52,10 @@ impl Outage {
             Some(PostgresState::Running) => {
                 format!("{from} stopped answering, because its host, its network or its daemon failed")
             }
-            Some(PostgresState::Stopping | PostgresState::Stopped) => {
-                format!("Postgres on {from} was stopped")
-            }
+            Some(PostgresState::Stopping | PostgresState::Stopped) => match &self.unfit {
+                Some(why) => format!("{from} was unfit: {why}"),
+                None => format!("Postgres on {from} was stopped"),
+            },
             Some(PostgresState::Crashed | PostgresState::Starting | PostgresState::StartFailed) => {
                 format!("Postgres on {from} crashed")
             }
@@ -78,6 +81,7 @@ struct RecordedLeader {
     request: Option<Failover>,
     /// Its daemon was told to stop.
     shutdown: bool,
+    unfit: Option<String>,
 }
 
 impl RecordedLeader {
@@ -86,6 +90,7 @@ impl RecordedLeader {
         let Some(member) = view.members.get(&self.name) else { return };
         self.state.clone_from(&member.state);
         self.shutdown = member.shutdown;
+        self.unfit = member.unfit.as_ref().map(ToString::to_string);
         let runs = member.is_running();
         self.served |= runs && member.role.is_any_of(&[PostgresRole::Primary, PostgresRole::StandbyLeader]);
         let last_row = view.history.as_ref().and_then(|rows| rows.last());
@@ -112,6 +117,7 @@ impl RecordedLeader {
             unnoticed: estimate.max(at.since(self.no_primary_since.unwrap_or(at))),
             from: self.name,
             state: self.state,
+            unfit: self.unfit,
             expired,
         }
     }
@@ -161,6 +167,7 @@ impl LastLeader {
                 in_history: false,
                 request: None,
                 shutdown: false,
+                unfit: None,
             };
             self.leading.get_or_insert_with(new).update(view, now);
         }
@@ -278,6 +285,17 @@ mod tests {
         let outage = last.outage().unwrap();
         assert_eq!(outage.reason(), "Postgres on n1 crashed");
         assert_eq!(outage.duration(at(6)), Duration::from_secs(1));
+    }
+
+    #[test]
+    fn an_unfit_leader_was_not_just_stopped() {
+        let (mut last, mut stopping) = (LastLeader::default(), view(Some(("n1", 1)), &[("n1", "stopping")]));
+        let unfit =
+            matriarch_dcs::Unfit { defect: matriarch_dcs::Defect::DamagedPage, cause: "a bad page".into() };
+        stopping.members.get_mut(&name("n1")).unwrap().unfit = Some(unfit);
+        last.update(&stopping, TTL, at(0));
+        last.update(&view(None, &[("n1", "stopped")]), TTL, at(1));
+        assert_eq!(last.cause().unwrap(), "failover from n1: n1 was unfit: a bad page");
     }
 
     #[test]

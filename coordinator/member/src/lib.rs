@@ -8,6 +8,7 @@ pub mod evidence;
 pub mod last_leader;
 pub mod lease_state;
 pub mod log;
+pub mod other_cluster;
 pub mod password_dir;
 pub mod pgbouncer;
 pub mod problems;

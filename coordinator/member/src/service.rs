@@ -25,12 +25,14 @@ const WAY_OUT: &str =
 #[allow(missing_docs, reason = "the texts say it")]
 pub enum ServiceName {
     AccessRules,
+    Announcement,
     Archive,
     Backups,
     Changes,
     Commands,
     Declarations,
     Events,
+    Followers,
     Housekeeping,
     HelmVerdict,
     KubernetesRouting,
@@ -60,6 +62,8 @@ impl fmt::Display for ServiceName {
             Self::Commands => "commands",
             Self::Declarations => "declared roles and databases",
             Self::Events => "events",
+            Self::Announcement => "announcement to the source",
+            Self::Followers => "watch of followers",
             Self::Housekeeping => "housekeeping",
             Self::KubernetesRouting => "Kubernetes routing",
             Self::KubernetesSecrets => "Kubernetes Secrets",

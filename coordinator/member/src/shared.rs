@@ -9,6 +9,7 @@ use matriarch_api::client::RestClient;
 use matriarch_api::command::{CommandReply, PendingCommand};
 use matriarch_api::status::NodeStatus;
 use matriarch_config::Declarations;
+use matriarch_core::FollowerAnswers;
 use matriarch_dcs::{Timeline, WatchedView};
 use matriarch_postgres::Postmaster;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
@@ -69,6 +70,8 @@ pub struct Shared {
     pub calls: Mailbox<Author>,
     /// The declarations that the services have worked on last, and what has failed of them.
     pub declared: watch::Sender<(Declarations, Option<String>)>,
+    /// What the followers have said last.
+    pub followers: watch::Sender<Option<FollowerAnswers>>,
     /// The state of old data and WAL.
     pub upkeep: Arc<Upkeep>,
 }
@@ -105,6 +108,7 @@ impl Shared {
             backups: Mailbox::default(),
             calls: Mailbox::default(),
             declared: watch::Sender::default(),
+            followers: watch::Sender::default(),
             upkeep: Arc::default(),
         }
     }

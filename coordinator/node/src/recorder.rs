@@ -398,6 +398,7 @@ mod tests {
         let (settings, _) = matriarch_config::ClusterConfig::from_document(&document);
         Observation {
             partner: None,
+            followers: None,
             now: Moment(7),
             me: ThisNode {
                 site: None,

@@ -7,6 +7,7 @@ mod change_log;
 mod commands;
 mod declared;
 pub mod events;
+mod followers;
 pub mod kubernetes;
 mod monitor;
 mod password_dir;
@@ -85,6 +86,8 @@ impl Services {
         runner.add(move || monitor::Outages::new(of_outages.clone()));
         runner.add(monitor::Sessions::default);
         runner.add(monitor::StrayPrimaries::default);
+        runner.add(followers::Announcer::default);
+        runner.add(followers::FollowerWatch::default);
         runner.add(monitor::Maintenance::default);
         runner.add(statistics::StatisticsReader::default);
         runner.add(declared::DeclaredObjects::default);

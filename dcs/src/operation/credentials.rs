@@ -1,5 +1,6 @@
 //! The state of a change of the certificates or passwords. The secrets themselves are never in the store.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,8 @@ pub enum KeyringChange {
     TlsOff,
     /// A new certificate authority replaces the present one.
     Authority,
+    /// The certificates get the names that the last new authority has added.
+    Names,
     /// New passwords replace the present ones.
     Passwords,
 }
@@ -44,6 +47,8 @@ pub enum KeyringStep {
     NewAuthority,
     /// Members trust only the new authority.
     RetireAuthority,
+    /// Members get certificates with all their names.
+    UseNames,
     /// Members learn the new passwords.
     DistributePasswords,
     /// Members use the new passwords, and the leader gives them to the roles of Postgres.
@@ -63,6 +68,7 @@ impl KeyringChange {
             Self::TlsOn => &[S::Check, S::OfferTls, S::RequireTls],
             Self::TlsOff => &[S::Check, S::OfferTls, S::EndTls],
             Self::Authority => &[S::Check, S::NewAuthority, S::RetireAuthority],
+            Self::Names => &[S::Check, S::UseNames],
             Self::Passwords => {
                 &[S::Check, S::DistributePasswords, S::SwitchPasswords, S::RetirePasswords, S::NewSecret]
             }
@@ -76,6 +82,7 @@ impl KeyringChange {
             Self::TlsOn => "start of TLS",
             Self::TlsOff => "end of TLS",
             Self::Authority => "change of the authority",
+            Self::Names => "change of the names",
             Self::Passwords => "change of the passwords",
         }
     }
@@ -99,6 +106,7 @@ impl fmt::Display for CredentialsChange {
             Some(KeyringStep::EndTls) => "members stop offering TLS",
             Some(KeyringStep::NewAuthority) => "members get certificates of the new authority",
             Some(KeyringStep::RetireAuthority) => "members stop trusting the old authority",
+            Some(KeyringStep::UseNames) => "members get certificates with all their names",
             Some(KeyringStep::DistributePasswords) => "members receive the new passwords",
             Some(KeyringStep::SwitchPasswords) => "members and roles switch to the new passwords",
             Some(KeyringStep::RetirePasswords) => "members stop accepting the old passwords",
@@ -121,6 +129,9 @@ pub struct MemberKeyring {
     /// During a change: true if the member has checked that the keyring works.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub in_force: bool,
+    /// During a change: the names for its certificate.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub names: BTreeSet<String>,
     /// During a change: why it does not work, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::{DataDirState, Postgres, ProcessState, RunningPostgres, Standby};
 pub use crate::request::{OperatorRequest, ReinitCheck, RequestedAction};
 pub use failsafe::{FailsafeAnswer, FailsafeReply, FailsafeState, FailsafeVoters, MemberPromise, OwnPromise};
-pub use partner::{PartnerAnswer, PartnerPrimary, PartnerState};
+pub use partner::{FollowerAnswer, FollowerAnswers, PartnerAnswer, PartnerPrimary, PartnerState};
 pub use silence::{FencerAnswer, LeaderHost, LeaderSilence};
 
 /// All data that a decision can use, besides the [`Memory`](crate::Memory).
@@ -56,6 +56,9 @@ pub struct Observation {
     /// The result of the last question to the partner cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partner: Option<PartnerAnswer>,
+    /// The same for the followers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub followers: Option<FollowerAnswers>,
     /// Requests to this node.
     pub requests: OpenRequests,
 }

@@ -1,5 +1,6 @@
-//! What the servers of the partner cluster have answered.
+//! What the servers of other clusters have answered.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -47,4 +48,24 @@ pub struct PartnerPrimary {
     pub other_version: Option<u32>,
     /// The first position of the WAL that this node can get. 0 if that is unknown, or there is an archive.
     pub oldest_wal: Lsn,
+}
+
+/// The result of one question to all followers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowerAnswers {
+    /// When they were asked.
+    pub asked: Moment,
+    /// By their names in the settings.
+    pub answers: BTreeMap<String, FollowerAnswer>,
+}
+
+/// What a follower has said.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FollowerAnswer {
+    /// It is a standby cluster, or was promoted beside this primary.
+    Standby,
+    /// It was promoted while it could not see this cluster at work.
+    TookOver,
+    /// Contains the reason.
+    Unknown(String),
 }

@@ -239,6 +239,8 @@ pub enum Reason {
     PartnerLeads,
     /// This is a standby cluster, and its partner has no primary either.
     PartnerIsStandby,
+    /// The server takes no writes, because a standby cluster that is not the partner has taken over, or may have.
+    WaitForFollower(String),
     // handing over
     /// A switchover starts.
     HandOver {

@@ -36,7 +36,7 @@ impl fmt::Display for Reason {
             ),
             Self::NeedVotes { needed, open } => write!(
                 f,
-                "the last leader may continue without the store, so this node leads only with {needed} vote{} (failsafe mode): {open}; if the members that do not answer are definitely stopped, turn the mode off and name this one: matriarchctl failover",
+                "the last leader may continue without the store, so this node leads only with {needed} vote{} (failsafe mode): {open}; if this lasts, and the members that do not answer are definitely stopped, turn the mode off and name this one: matriarchctl failover",
                 if *needed == 1 { "" } else { "s" }
             ),
             Self::StoreAwayReplica => f.write_str("the store does not answer; continuing as a standby"),
@@ -64,6 +64,7 @@ impl fmt::Display for Reason {
             Self::FollowRemote => f.write_str("I hold the lock, and follow the other cluster (standby_cluster)"),
             Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster no longer accepts writes and follows the other one"),
             Self::WaitForPartner(why) => write!(f, "no writes until the partner cluster says that it is a standby cluster; {why}"),
+            Self::WaitForFollower(why) => write!(f, "no writes, because the standby cluster {why}"),
             Self::PartnerLeads => f.write_str("the partner cluster has taken over: this cluster becomes its standby cluster"),
             Self::PartnerIsStandby => f.write_str("neither this standby cluster nor its partner takes writes: unless a switchover between them is under way, run matriarchctl promote-cluster in one of them"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),

@@ -81,7 +81,7 @@ pub async fn run(args: &ContainerArgs) -> anyhow::Result<i32> {
     }
     node.size = Some(super::host_size::measure(&node.data_dir, node.bin_dir.clone(), None, 1)?);
     // The first leader's authority becomes that of the cluster.
-    owner.replace_authority(&file.with_file_name(AUTHORITY_FILE), &Authority::new(None)?)?;
+    owner.replace_authority(&file.with_file_name(AUTHORITY_FILE), &Authority::new(None, node.hosts())?)?;
     let text = node.write_for_container(&user, matriarch_config::process_environment());
     owner.replace(file, &text.map_err(|problem| anyhow::anyhow!("{problem}"))?)?;
 

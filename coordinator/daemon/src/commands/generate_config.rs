@@ -451,7 +451,7 @@ pub async fn of_new_cluster(
             );
         }
     } else {
-        owner.make_passwords(&dir.join(PASSWORDS))?;
+        owner.make_passwords(&dir.join(PASSWORDS), &node)?;
     }
     owner
         .make(file, &text)

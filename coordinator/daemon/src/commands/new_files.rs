@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use matriarch_config::{AUTHORITY_FILE, PASSWORD_FILES, Secret, WITNESS_PASSWORD_FILE};
+use matriarch_config::{AUTHORITY_FILE, NewNode, PASSWORD_FILES, Secret, WITNESS_PASSWORD_FILE};
 use matriarch_node::keyring::authority::Authority;
 use matriarch_node::keyring::files::write_authority;
 use matriarch_postgres::files;
@@ -96,7 +96,7 @@ impl FileOwner {
 
     /// Creates the missing password files and the certificate authority. Existing ones stay, because all members need
     /// the same.
-    pub(super) fn make_passwords(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(super) fn make_passwords(&self, dir: &Path, node: &NewNode) -> anyhow::Result<()> {
         self.make_dir(dir)?;
         for (_, name) in PASSWORD_FILES {
             let file: PathBuf = dir.join(name);
@@ -108,7 +108,7 @@ impl FileOwner {
         self.make_witness_password(dir)?;
         let file = dir.join(AUTHORITY_FILE);
         if !file.try_exists()? {
-            self.replace_authority(&file, &Authority::new(None)?)?;
+            self.replace_authority(&file, &Authority::new(None, node.hosts())?)?;
         }
         Ok(())
     }

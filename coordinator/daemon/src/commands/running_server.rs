@@ -87,7 +87,7 @@ impl FoundServer {
             };
             known.push((password.with_context(advice)?, file));
         }
-        owner.make_passwords(passwords)?;
+        owner.make_passwords(passwords, node)?;
         known.iter().try_for_each(|(password, file)| owner.replace(file, password))?;
         for (role, name, _) in logins.into_iter().filter(|_| is_primary) {
             let file = passwords.join(name);

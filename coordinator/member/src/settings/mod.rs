@@ -265,10 +265,20 @@ impl Settings {
         view: &ClusterView,
         login: fn(&Self, &str, u16) -> ConnectTarget,
     ) -> Vec<ConnectTarget> {
-        let Some(partner) = &self.cluster.partner_cluster else { return Vec::new() };
+        let partner = self.cluster.partner_cluster.as_ref();
+        partner.map(|partner| self.servers_of(partner, view, login)).unwrap_or_default()
+    }
+
+    /// The same for any other cluster.
+    pub fn servers_of(
+        &self,
+        other: &StandbyCluster,
+        view: &ClusterView,
+        login: fn(&Self, &str, u16) -> ConnectTarget,
+    ) -> Vec<ConnectTarget> {
         let members: Vec<_> = view.members.values().filter_map(|it| it.postgres_address()).collect();
-        let hosts = partner.hosts().filter(|host| !members.contains(&((*host).to_owned(), partner.port)));
-        hosts.map(|host| login(self, host, partner.port)).collect()
+        let hosts = other.hosts().filter(|host| !members.contains(&((*host).to_owned(), other.port)));
+        hosts.map(|host| login(self, host, other.port)).collect()
     }
 
     /// A member proves who it is with its certificate. A server of another cluster may have another authority, so it
@@ -283,7 +293,8 @@ impl Settings {
             })
         };
         let has_tls = self.tls() == TlsMode::Required;
-        let proof = if is_in(&self.cluster.partner_cluster) {
+        let is_follower = self.cluster.followers.values().any(|follower| is_in(&Some(follower.servers())));
+        let proof = if is_in(&self.cluster.partner_cluster) || is_follower {
             ServerProof::Partner { has_tls }
         } else if !has_tls {
             ServerProof::AsConfigured

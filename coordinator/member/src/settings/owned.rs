@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 const COPY_OF: &str = "copy_of";
 
 /// The settings with which a cluster reaches beyond its own hosts, or is reached by others. A copy gets none of them.
-const OWNED: [&str; 9] = [
+const OWNED: [&str; 10] = [
     "backup",
     "drill",
     "dump",
     "pgbouncer",
     "roles",
     "partner_cluster",
+    "followers",
     "cluster_switchover",
     "matriarch.event_command",
     "matriarch.event_webhook",

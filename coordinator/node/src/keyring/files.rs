@@ -97,7 +97,8 @@ pub fn renew(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<bool> {
         std::fs::read_to_string(config.root_file()).ok().is_none_or(|present| present != roots);
     write(&config.root_file(), &roots, 0o644)?;
 
-    let (file, names) = (config.server_file(), names(node));
+    let (file, mut names) = (config.server_file(), names(node));
+    names.retain(|name| authority.signs_for(name));
     let now = Duration::from_secs(matriarch_api::wall_clock::unix_time());
     let first_line = format!("{LIFETIME_LINE}{}\n", config.lifetime.as_secs());
     let check = || {
@@ -122,13 +123,30 @@ pub fn renew(node: &NodeConfig, keyring: &Keyring) -> anyhow::Result<bool> {
 }
 
 /// Returns the names under which clients reach this member.
-fn names(node: &NodeConfig) -> BTreeSet<String> {
+pub fn names(node: &NodeConfig) -> BTreeSet<String> {
     let addresses = [&node.restapi.connect_address, &node.postgresql.connect_address, &node.restapi.listen];
     let hosts =
         addresses.into_iter().filter(|address| !address.is_any()).chain(&node.postgresql.proxy_address);
     let own = hosts.map(|address| address.host.as_str()).chain(["localhost", "127.0.0.1", "::1"]);
     let all = own.chain(node.keyring.names.iter().map(String::as_str));
-    all.filter(|name| ServerName::try_from(*name).is_ok()).map(str::to_owned).collect()
+    let valid = all.map(|name| name.trim_end_matches('.')).filter(|name| ServerName::try_from(*name).is_ok());
+    valid.map(str::to_owned).collect()
+}
+
+/// Returns the cause and the way out if the certificate of this member lacks one of its names.
+pub fn lacking_names(node: &NodeConfig) -> Option<(String, &'static str)> {
+    let keyring = &node.keyring.saved;
+    let authority = Authority::read(&keyring.authority).ok().filter(|_| keyring.tls != TlsMode::Off)?;
+    let lacking: Vec<String> = names(node).into_iter().filter(|name| !authority.signs_for(name)).collect();
+    let way_out = match lacking.iter().all(|name| authority.permits(name)) {
+        true => "copy <data_dir>.tls/root.crt to all clients, and then run matriarchctl tls new-names",
+        false => "run matriarchctl tls new-authority",
+    };
+    let cause = format!(
+        "clients may not trust the authority for {}, so sslmode=verify-full fails",
+        lacking.join(", ")
+    );
+    (!lacking.is_empty()).then_some((cause, way_out))
 }
 
 /// Returns true if a password file can be replaced.

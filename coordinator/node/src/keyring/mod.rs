@@ -2,6 +2,7 @@
 //! uses these parts in `node/keyring.rs`.
 
 pub mod authority;
+mod domains;
 pub mod exchange;
 pub mod files;
 pub mod member_keys;

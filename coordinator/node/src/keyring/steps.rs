@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail, ensure};
-use matriarch_config::{Keyring, NodeConfig, PasswordStage, Secret, SharedPassword, StoreConfig, TlsMode};
+use matriarch_config::{
+    Keyring, NodeConfig, PasswordStage, Secret, SharedPassword, StandbyCluster, StoreConfig, TlsMode,
+};
 use matriarch_dcs::{CredentialsChange, KeyringChange, KeyringStep, StoreMember};
 use matriarch_member::password_dir;
 use matriarch_member::password_dir::random;
@@ -43,15 +45,20 @@ pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyh
         KeyringStep::OfferTls => {
             next.tls = TlsMode::Offered;
             if next.authority.is_empty() {
-                next.authority = Authority::new(None)?.text();
+                next.authority = new_authority(context, None)?.text();
             }
         }
         KeyringStep::RequireTls => next.tls = TlsMode::Required,
         KeyringStep::EndTls => next.tls = TlsMode::Off,
         KeyringStep::NewAuthority => {
             let former = Authority::read(&before.authority)?;
-            next.authority = Authority::new(Some(&former))?.text();
+            next.authority = new_authority(context, Some(&former))?.text();
             next.former_roots.push_str(former.root());
+        }
+        KeyringStep::UseNames => {
+            let mut authority = Authority::read(&before.authority)?;
+            authority.use_all_names();
+            next.authority = authority.text();
         }
         KeyringStep::RetireAuthority => next.former_roots.clear(),
         // Finish an interrupted change. With a third password, some member could be left behind.
@@ -68,6 +75,18 @@ pub async fn next_keyring(context: &JobContext, work: CredentialsChange) -> anyh
         KeyringStep::NewSecret => {}
     }
     Ok(next)
+}
+
+/// Creates an authority for the names of all members, and for those of the partner, which takes it over.
+fn new_authority(context: &JobContext, former: Option<&Authority>) -> anyhow::Result<Authority> {
+    let (settings, mut names) = (&context.settings, files::names(&context.settings.node));
+    for member in context.view.members.values() {
+        names.extend(
+            member.keyring.names.iter().cloned().chain(member.postgres_address().map(|(host, _)| host)),
+        );
+    }
+    let of_partner = settings.cluster.partner_cluster.iter().flat_map(StandbyCluster::hosts);
+    Authority::new(former, names.iter().map(String::as_str).chain(of_partner))
 }
 
 /// True in a standby cluster, unless its operator provides the passwords that the source has.
@@ -142,7 +161,9 @@ pub async fn confirm(
     let leads = context.lease.state.borrow().leading().is_some();
     match open.map(|work| work.change) {
         Some(change) if step == Some(KeyringStep::Check) => check_change(context, change).await?,
-        Some(KeyringChange::TlsOn | KeyringChange::Authority) => check_certificate(context).await?,
+        Some(KeyringChange::TlsOn | KeyringChange::Authority | KeyringChange::Names) => {
+            check_certificate(context).await?;
+        }
         Some(KeyringChange::Passwords) => {
             let is_standby_cluster = settings.cluster.standby_cluster.is_some();
             ensure!(
@@ -189,7 +210,13 @@ async fn check_change(context: &JobContext, change: KeyringChange) -> anyhow::Re
                 "two new authorities could not call each other: run this in the partner cluster, and this one follows"
             )
         }
-        (KeyringChange::Authority, _) => ensure!(
+        (KeyringChange::Names, _) if keyring.tls != TlsMode::Off => {
+            let (authority, names) = (Authority::read(&keyring.authority)?, files::names(&settings.node));
+            if let Some(name) = names.iter().find(|name| !authority.permits(name)) {
+                bail!("the authority may not sign for {name}: run matriarchctl tls new-authority first");
+            }
+        }
+        (KeyringChange::Authority | KeyringChange::Names, _) => ensure!(
             keyring.tls != TlsMode::Off,
             "there is no certificate of matriarch: run matriarchctl tls on, or replace your own certificates"
         ),

@@ -142,6 +142,9 @@ impl KeyringWork {
             }
             Self::EndSessions(_) => return old_sessions::end_of_old_passwords(context).await,
             Self::Renew => {
+                let has_own = context.settings.postgres.own_tls.is_some();
+                let (cause, way_out) = files::lacking_names(&node).filter(|_| !has_own).unzip();
+                context.problems.note(Kind::CertifyNames, cause, way_out.unwrap_or_default());
                 let has_changed =
                     run_blocking(move || Ok(files::renew(&node, &node.keyring.saved))).await??;
                 if !has_changed {
@@ -229,6 +232,10 @@ impl Node {
             id: saved.id.clone(),
             tls: saved.tls != TlsMode::Off && settings.postgres.own_tls.is_none(),
             in_force: open.is_some() && is_confirmed,
+            names: open
+                .map(|_| files::names(&settings.node))
+                .filter(|_| !saved.id.is_empty())
+                .unwrap_or_default(),
             problem: self.keyring.problem.clone().filter(|_| open.is_some()),
         };
         if !self.keyring.running.is_empty() {

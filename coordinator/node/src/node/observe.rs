@@ -117,6 +117,7 @@ impl Node {
             peers: self.members.peers.answers(),
             leader_host,
             partner: self.partner_answer(),
+            followers: self.shared.followers.borrow().clone(),
             requests: OpenRequests {
                 open: self.requests.all(),
                 shutdown: self.requests.shutdown.clone(),

@@ -284,7 +284,7 @@ impl ClusterAccess {
             !view.members.is_empty() || view.config.is_some() || view.initialize != Initialize::Absent;
         if !known && !self.warned_unknown.replace(true) {
             note(format!(
-                "{} has no cluster {}: check its name and the namespace",
+                "{} has no cluster {}: wait if it is just being created, or else check its name and the namespace",
                 self.store_address, self.cluster
             ));
         }

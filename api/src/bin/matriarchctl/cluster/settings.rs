@@ -133,7 +133,11 @@ pub fn client_without_store(arguments: &CtlArgs) -> ClientSettings {
 
 fn client(config: &CtlConfig, insecure: bool) -> ClientSettings {
     let ctl = &config.ctl;
-    let verify = if insecure || ctl.insecure { VerifyServer::Nothing } else { VerifyServer::Name };
+    let verify = match (insecure || ctl.insecure, ctl.has_own_authority) {
+        (true, _) => VerifyServer::Nothing,
+        (false, true) => VerifyServer::Chain,
+        (false, false) => VerifyServer::Name,
+    };
     ClientSettings {
         authentication: ctl
             .authentication

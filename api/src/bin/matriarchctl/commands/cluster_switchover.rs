@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use http::Method;
-use matriarch_config::{ClusterConfig, PermanentSlot};
+use matriarch_config::{ClusterConfig, Follower, FollowerState, PermanentSlot};
 use matriarch_dcs::{Lsn, Moment, PeerAnswer, PostgresRole};
 use serde_json::{Value, json};
 
@@ -71,6 +71,13 @@ impl SideState {
     /// The members that could be promoted. A standby cluster has no sync record, so a failover may choose any of them.
     fn possible_leaders(&self) -> impl Iterator<Item = &ListedMember> {
         self.list.members.iter().filter(|member| member.is_leader() || member.tags.may_lead())
+    }
+
+    /// True if the other cluster was its follower, and has taken over.
+    fn was_replaced_by(&self, other: &Self) -> bool {
+        let mut replacing = self.settings.followers.values().filter(|it| it.state == FollowerState::TookOver);
+        let hosts = || other.list.members.iter().filter_map(|member| member.host.as_deref());
+        replacing.any(|follower| follower.servers().hosts().any(|host| hosts().any(|it| it == host)))
     }
 
     fn position(&self, key: &str) -> Lsn {
@@ -166,9 +173,12 @@ async fn urls_of(access: &ClusterAccess) -> anyhow::Result<Vec<String>> {
 
 /// Returns the likely URLs of the other cluster: its hosts, with the REST port of this one.
 fn guessed_urls(own: &SideState, own_url: &str) -> anyhow::Result<Vec<String>> {
+    let followers: Vec<_> = own.settings.followers.values().map(Follower::servers).collect();
     let named = own.settings.partner_cluster.iter().chain(&own.settings.standby_cluster);
     let mut hosts: Vec<&str> = named.flat_map(matriarch_config::StandbyCluster::hosts).collect();
-    if hosts.is_empty() {
+    if let ([], [only]) = (hosts.as_slice(), followers.as_slice()) {
+        hosts.extend(only.hosts());
+    } else if hosts.is_empty() {
         // The leader of a standby cluster calls itself SCOPE/NAME.
         let senders = own.leader.get("replication").and_then(Value::as_array).into_iter().flatten();
         let is_cluster = |row: &&Value| {
@@ -276,7 +286,9 @@ fn check_pair(here: &SideState, there: &SideState) -> anyhow::Result<()> {
         here.name
     );
     ensure!(
-        here.settings.standby_cluster.is_some() || there.settings.standby_cluster.is_some(),
+        [(here, there), (there, here)]
+            .iter()
+            .any(|(one, other)| one.settings.standby_cluster.is_some() || one.was_replaced_by(other)),
         "{} is not a standby cluster, so both take writes: demote one of them",
         there.name
     );
@@ -296,7 +308,8 @@ fn check(here: &SideState, there: &SideState) -> anyhow::Result<()> {
         }
         // An earlier run has demoted this one.
         (Some(_), Some(_)) => ensure!(here.settings.partner_cluster.is_some(), "both are standby clusters"),
-        (None, _) => {
+        (None, None) => bail!("one of the two has taken over: run matriarchctl pair-cluster first"),
+        (None, Some(_)) => {
             ensure!(
                 here.runs_as(PostgresRole::Primary),
                 "{} has no running primary: see matriarchctl why",

@@ -31,6 +31,8 @@ pub enum TlsCommand {
     Off(ChangeArgs),
     /// Replace the certificate authority, and the certificates of all members
     NewAuthority(ChangeArgs),
+    /// Put the names that new-authority has added into the certificates
+    NewNames(ChangeArgs),
 }
 
 /// `tls`.
@@ -42,6 +44,7 @@ pub async fn tls(settings: &CtlSettings, command: &TlsCommand) -> anyhow::Result
         TlsCommand::On(args) => change(settings, KeyringChange::TlsOn, args).await,
         TlsCommand::Off(args) => change(settings, KeyringChange::TlsOff, args).await,
         TlsCommand::NewAuthority(args) => change(settings, KeyringChange::Authority, args).await,
+        TlsCommand::NewNames(args) => change(settings, KeyringChange::Names, args).await,
     }
 }
 
@@ -72,6 +75,10 @@ pub async fn change(settings: &CtlSettings, change: KeyringChange, args: &Change
             "Replace the certificate authority?",
             "Copy the new <data_dir>.tls/root.crt to the clients that use it. Until then they trust the old authority, and \
              work if their file is at most five changes old",
+        ),
+        KeyringChange::Names => (
+            "Do all clients have the present root.crt? An earlier one refuses a certificate with new names",
+            "Clients can use sslmode=verify-full with each name of the members",
         ),
         KeyringChange::Passwords if seen.modes.standby_cluster => (
             "Replace the passwords that this standby cluster does not share with its source?",
