@@ -133,8 +133,9 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
 async fn has_followers(source: &Cluster, wanted: &[&str]) {
     let what = format!("the followers {wanted:?}");
     let has_them = until(TIMEOUT, &what, async || {
-        let settings: Value = serde_json::from_str(&source.store.get("config").await?.unwrap().value)?;
-        let followers = settings["followers"].as_object().into_iter().flatten();
+        let printed: Value =
+            serde_json::from_str(&source.matriarchctl(&["show-config", "-f", "json"]).await?.out)?;
+        let followers = printed["result"]["followers"].as_object().into_iter().flatten();
         Ok(followers.map(|(_, it)| it["state"].as_str()).eq(wanted.iter().copied().map(Some)).then_some(()))
     });
     source.explain(has_them.await).unwrap();

@@ -245,7 +245,7 @@ async fn a_name_outside_the_authority_waits_until_the_clients_trust_it() {
     cluster.explain(until(TIMEOUT, "a certificate with the name", has_name).await).unwrap();
     done(&cluster, &["tls", "new-authority", "--force"]).await;
     connect("verify-full", &second).await.unwrap();
-    wait_encrypted(&cluster, "1").await;
+    cluster.wait_answer(leader, ENCRYPTED, "1", TIMEOUT).await.unwrap();
 }
 
 /// The application keeps the first `root.crt`.

@@ -56,6 +56,18 @@ pub struct PostgresSession {
     status_statement: tokio::sync::OnceCell<Statement>,
 }
 
+/// The connection says goodbye once the client is gone. Otherwise the server would log a reset.
+impl Drop for PostgresSession {
+    fn drop(&mut self) {
+        const GOODBYE_TIMEOUT: Duration = Duration::from_millis(100);
+        if let (true, Ok(runtime)) = (self.is_usable(), tokio::runtime::Handle::try_current()) {
+            let mut driver = std::mem::take(self.driver.get_mut().unwrap_or_else(PoisonError::into_inner));
+            runtime
+                .spawn(async move { drop(tokio::time::timeout(GOODBYE_TIMEOUT, driver.join_next()).await) });
+        }
+    }
+}
+
 impl std::fmt::Debug for PostgresSession {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Session(version {}, usable {})", self.version, self.is_usable())
