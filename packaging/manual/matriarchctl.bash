@@ -466,6 +466,9 @@ _matriarchctl() {
             matriarchctl__subcmd__help__subcmd__tls,new-authority)
                 cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__new__subcmd__authority"
                 ;;
+            matriarchctl__subcmd__help__subcmd__tls,new-names)
+                cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__new__subcmd__names"
+                ;;
             matriarchctl__subcmd__help__subcmd__tls,off)
                 cmd="matriarchctl__subcmd__help__subcmd__tls__subcmd__off"
                 ;;
@@ -592,6 +595,9 @@ _matriarchctl() {
             matriarchctl__subcmd__tls,new-authority)
                 cmd="matriarchctl__subcmd__tls__subcmd__new__subcmd__authority"
                 ;;
+            matriarchctl__subcmd__tls,new-names)
+                cmd="matriarchctl__subcmd__tls__subcmd__new__subcmd__names"
+                ;;
             matriarchctl__subcmd__tls,off)
                 cmd="matriarchctl__subcmd__tls__subcmd__off"
                 ;;
@@ -603,6 +609,9 @@ _matriarchctl() {
                 ;;
             matriarchctl__subcmd__tls__subcmd__help,new-authority)
                 cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__new__subcmd__authority"
+                ;;
+            matriarchctl__subcmd__tls__subcmd__help,new-names)
+                cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__new__subcmd__names"
                 ;;
             matriarchctl__subcmd__tls__subcmd__help,off)
                 cmd="matriarchctl__subcmd__tls__subcmd__help__subcmd__off"
@@ -2621,7 +2630,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__tls)
-            opts="on off new-authority"
+            opts="on off new-authority new-names"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -2635,6 +2644,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__help__subcmd__tls__subcmd__new__subcmd__authority)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__help__subcmd__tls__subcmd__new__subcmd__names)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -4045,7 +4068,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__tls)
-            opts="-h --help on off new-authority help"
+            opts="-h --help on off new-authority new-names help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -4059,7 +4082,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__tls__subcmd__help)
-            opts="on off new-authority help"
+            opts="on off new-authority new-names help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -4087,6 +4110,20 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__tls__subcmd__help__subcmd__new__subcmd__authority)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__help__subcmd__new__subcmd__names)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
@@ -4129,6 +4166,28 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__tls__subcmd__new__subcmd__authority)
+            opts="-f -h --yes --force --format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -f)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        matriarchctl__subcmd__tls__subcmd__new__subcmd__names)
             opts="-f -h --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )

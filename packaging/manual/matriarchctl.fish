@@ -517,11 +517,12 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "ask" -d 'Request an action, which another user must approve within 15 minutes: unprotect (switch off the deletion protection of the member\'s data directory), lose (let reinit move this directory into the quarantine, although it may hold the only copy of acknowledged commits) or forget (switch off the protection of the cluster\'s records)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "agree" -d 'Approve the request of another user; the action starts at once'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand approvals; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority help" -s h -l help -d 'Print help'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority help" -f -a "on" -d 'Give each member a certificate, and use TLS for REST and replication'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority help" -f -a "off" -d 'Stop using the certificates of matriarch'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority help" -f -a "new-authority" -d 'Replace the certificate authority, and the certificates of all members'
-complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority new-names help" -s h -l help -d 'Print help'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority new-names help" -f -a "on" -d 'Give each member a certificate, and use TLS for REST and replication'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority new-names help" -f -a "off" -d 'Stop using the certificates of matriarch'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority new-names help" -f -a "new-authority" -d 'Replace the certificate authority, and the certificates of all members'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority new-names help" -f -a "new-names" -d 'Put the names that new-authority has added into the certificates'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and not __fish_seen_subcommand_from on off new-authority new-names help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from on" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from on" -l force -l yes -d 'Do not ask'
@@ -534,9 +535,14 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fis
 json\t''"
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from new-authority" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from new-authority" -s h -l help -d 'Print help'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from new-names" -s f -l format -d 'Output format' -r -f -a "text\t''
+json\t''"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from new-names" -l force -l yes -d 'Do not ask'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from new-names" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from help" -f -a "on" -d 'Give each member a certificate, and use TLS for REST and replication'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from help" -f -a "off" -d 'Stop using the certificates of matriarch'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from help" -f -a "new-authority" -d 'Replace the certificate authority, and the certificates of all members'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from help" -f -a "new-names" -d 'Put the names that new-authority has added into the certificates'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand tls; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand upgrade" -l to -d 'The new major version, such as 18' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand upgrade" -l bin-dir -d 'The directory of the new programs on all members [default: the usual places]' -r
@@ -642,3 +648,4 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fi
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from tls" -f -a "on" -d 'Give each member a certificate, and use TLS for REST and replication'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from tls" -f -a "off" -d 'Stop using the certificates of matriarch'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from tls" -f -a "new-authority" -d 'Replace the certificate authority, and the certificates of all members'
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand help; and __fish_seen_subcommand_from tls" -f -a "new-names" -d 'Put the names that new-authority has added into the certificates'
