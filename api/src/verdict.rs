@@ -130,6 +130,7 @@ fn writer(list: &MemberList) -> Result<String, Problem> {
             "",
         );
     }
+    let waits_for = report.filter(|it| it.waits).map_or("", |it| &it.because);
     let but = |what: &str| format!("{name} is the leader, but {what}");
     match report {
         _ if is_silent && list.pause => outage(
@@ -141,9 +142,9 @@ fn writer(list: &MemberList) -> Result<String, Problem> {
             outage(Kind::NoWrites, but("it does not answer"), "if its host is gone, a standby takes over")
         }
         _ if !leader.is_running() => {
-            outage(Kind::NoWrites, but(&format!("its PostgreSQL is {}", leader.state)), "")
+            outage(Kind::NoWrites, but(&format!("its PostgreSQL is {}", leader.state)), waits_for)
         }
-        _ if is_read_only => outage(Kind::NoWrites, but("it takes no writes"), ""),
+        _ if is_read_only => outage(Kind::NoWrites, but("it takes no writes"), waits_for),
         Some(report) if !report.untested.is_empty() => outage(
             Kind::Untested,
             format!("{name} is the new primary, but clients must wait"),

@@ -25,8 +25,8 @@ pub struct Follower {
     pub state: FollowerState,
 }
 
-/// What a cluster knows of a follower.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// What a cluster knows of a follower, in the order of the caution that it needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FollowerState {
     /// It has never answered, or not for a long time. A start does not wait for it.

@@ -164,11 +164,14 @@ impl StoredChange {
                 Progress::Failed(why) => failures.push(format!("{name} has not applied it: {why}.")),
             }
         }
+        // A daemon uses the other settings without its Postgres.
+        let has_daemon = view.members.keys().any(|name| !silent.contains(name.as_str()));
+        let needs_server = self.declares || !self.parameters.is_empty() || !has_daemon;
         let state = match (applied.is_empty(), restarts.is_empty()) {
             _ if !failures.is_empty() => ChangeState::Unconfirmed,
             (_, false) => ChangeState::NeedsRestart,
             (false, true) => ChangeState::Applied,
-            (true, true) if untold.is_empty() && !down.is_empty() => ChangeState::Unconfirmed,
+            (true, true) if untold.is_empty() && !down.is_empty() && needs_server => ChangeState::Unconfirmed,
             (true, true) => ChangeState::Stored,
         };
         let needing = format!("For {}, a restart is needed on", listed(&Vec::from_iter(pending)));

@@ -183,7 +183,9 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
     has_followers(&east, &["took_over"]).await;
     says(&east, "run matriarchctl pair-cluster").await;
     west.wait_answer(&west.nodes[0], "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
-    done(&east, &["pair-cluster", "--with", &file(&west)]).await;
+    let listed = east.matriarchctl(&["list"]).await.unwrap();
+    assert!(format!("{}{}", listed.out, listed.err).contains("pair-cluster"), "{listed:?}");
+    done(&east, &["pair-cluster", "--force", "--with", &file(&west)]).await;
     follows(&east, &west, "back").await;
     has_followers(&east, &[]).await;
     assert!(writers.stop().await.inserts.iter().all(|row| row.outcome != AttemptOutcome::Ok));

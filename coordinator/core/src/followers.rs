@@ -44,8 +44,8 @@ fn obstacle(seen: &Observation, was_away: bool) -> Option<Reason> {
         let forget = format!("matriarchctl edit-config -s followers.{name}=");
         let why: String = match (follower.state, answers.and_then(|it| it.answers.get(name))) {
             (FollowerState::TookOver, _) | (_, Some(FollowerAnswer::TookOver)) => format!(
-                "has taken over: to become its standby cluster, run matriarchctl pair-cluster; if that was only a \
-                 test, run {forget}"
+                "has taken over: to give up the commits that it lacks and follow it, run matriarchctl pair-cluster; if \
+                 that was only a test, run {forget}"
             ),
             (_, Some(FollowerAnswer::Standby)) => return None,
             _ if !was_away => return None,

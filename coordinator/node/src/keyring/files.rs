@@ -143,7 +143,7 @@ pub fn lacking_names(node: &NodeConfig) -> Option<(String, &'static str)> {
         false => "run matriarchctl tls new-authority",
     };
     let cause = format!(
-        "clients may not trust the authority for {}, so sslmode=verify-full fails",
+        "clients may not trust the authority for {}, so a driver that checks the name fails",
         lacking.join(", ")
     );
     (!lacking.is_empty()).then_some((cause, way_out))

@@ -1,5 +1,5 @@
-//! The leader of a standby cluster tells its source where its servers are. It keeps a session there whose last
-//! statement has them, so it needs no more than the login for `pg_rewind`, and a plain Postgres is not changed.
+//! A standby cluster tells its source where its servers are. It keeps a session there whose last statement has them,
+//! so it needs no more than the login for `pg_rewind`, and a plain Postgres is not changed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::background::Background;
 use crate::runner::{Outcome, Service};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause of a member that is not the leader of a standby cluster, unless that changes.
+/// The pause of a member that is not in a standby cluster, unless that changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a refused login, which the source logs.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
@@ -42,9 +42,12 @@ impl Service for Announcer {
         };
         let addresses = view.members.values().filter_map(|member| member.postgres_address());
         self.hosts.extend(addresses.filter(|(_, other)| *other == port).map(|(host, _)| host));
+        self.hosts.insert(settings.node.postgresql.connect_address.host.clone());
         self.hosts.retain(|host| is_word(host) && view.removed_hosts().values().all(|gone| gone != host));
         let is_paired = cluster.partner_cluster.as_ref().is_some_and(|partner| partner.overlaps(source));
-        if background.status().lease.is_none() || is_paired || self.hosts.is_empty() {
+        // Before the first clone there is no leader, and the source must know this cluster before it has any data.
+        let speaks = background.status().lease.is_some() || view.leader.is_none();
+        if !speaks || is_paired || self.hosts.is_empty() {
             self.session = None;
             return Ok(INTERVAL);
         }
@@ -108,8 +111,9 @@ pub(super) async fn read_all(session: &PostgresSession, settings: &Settings) -> 
     let roles = &settings.node.postgresql.roles;
     let users: Vec<&str> =
         roles.rewind.iter().chain([&roles.superuser]).map(|role| role.username.as_str()).collect();
-    // A statement that is as long as the limit may have been cut.
+    // The session of a lost host stays for a while. A statement that is as long as the limit may have been cut.
     let sql = "SELECT query FROM pg_stat_activity WHERE usename::text = ANY($1) AND starts_with(query, $2) \
+        AND query_start > now() - interval '3 s' \
         AND octet_length(query) + 1 < pg_size_bytes(current_setting('track_activity_query_size'))";
     let rows = session.query(sql, &[&users, &START]).await.unwrap_or_default();
     rows.iter().filter_map(|row| read(row.try_get(0).ok()?)).collect()

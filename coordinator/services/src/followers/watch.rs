@@ -16,7 +16,12 @@ use super::announcement;
 use crate::background::Background;
 use crate::runner::{Outcome, Service};
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause while a follower is being created, for at most [`CREATION`].
+const SHORT_INTERVAL: Duration = Duration::from_millis(200);
+const CREATION: Duration = Duration::from_secs(30);
+/// The pause between two questions of a primary.
+const QUESTION_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time between two questions that follow each other. After more, this daemon has stood still.
 const MAX_GAP: Duration = Duration::from_secs(10);
 /// After this time without an answer, a start no longer waits for a follower. It may have been deleted.
@@ -25,6 +30,8 @@ const SILENCE: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 pub struct FollowerWatch {
     contacts: BTreeMap<String, Contact>,
+    /// When this leader has last added a follower.
+    added_at: Option<Moment>,
 }
 
 /// What this leader remembers of a follower.
@@ -82,7 +89,16 @@ impl Service for FollowerWatch {
             background.problems.clear(Kind::WatchFollowers);
             return Ok(INTERVAL);
         }
-        let answers = self.ask(background, &settings, &mut followers).await;
+        let is_creating = self.added_at.is_some_and(|at| Moment::now().since(at) < CREATION)
+            && followers.values().any(|it| it.state == FollowerState::Silent);
+        let last = background.followers.borrow().clone().filter(|last| {
+            let is_recent = Moment::now().since(last.asked) < QUESTION_INTERVAL;
+            is_recent && status.postgres.writable && !is_creating && last.answers.keys().eq(followers.keys())
+        });
+        let answers = match last {
+            Some(last) => last.answers,
+            None => self.ask(background, &settings, &mut followers).await,
+        };
         let senders = status
             .postgres
             .server
@@ -92,13 +108,15 @@ impl Service for FollowerWatch {
         let others: Vec<&str> =
             senders.filter(|name| view.members.keys().all(|it| it.as_str() != *name)).collect();
         if status.postgres.writable
-            && !others.is_empty()
             && let Some(session) = background.session().await
         {
             let announced = announcement::read_all(&session, &settings).await;
             for (name, follower) in announced.into_iter().filter(|(_, it)| !it.is_partner_of(cluster)) {
                 add(&mut followers, &name, follower);
             }
+        }
+        if followers.len() > cluster.followers.len() {
+            self.added_at = Some(Moment::now());
         }
         let (cause, way_out) = doubt(cluster, &answers, &others).unzip();
         background.problems.note(Kind::WatchFollowers, cause, &way_out.unwrap_or_default());
@@ -115,7 +133,7 @@ impl Service for FollowerWatch {
                 );
             }
         }
-        Ok(INTERVAL)
+        Ok(if is_creating { SHORT_INTERVAL } else { INTERVAL })
     }
 
     /// A start waits for the answers, so they are fetched as soon as this member has the lease.
@@ -164,10 +182,16 @@ impl FollowerWatch {
     }
 }
 
-/// Adds a follower, or updates its hosts. Two clusters may have the same name.
+/// Adds a follower, or updates its hosts. Two clusters may have the same name, and members without a leader may each
+/// have announced only themselves.
 fn add(followers: &mut Followers, name: &str, new: Follower) {
-    if let Some(known) = followers.values_mut().find(|known| known.servers().overlaps(&new.servers())) {
-        known.host = new.host;
+    let is_same = |known: &Follower| known.servers().overlaps(&new.servers());
+    let same: Vec<(String, Follower)> = followers.extract_if(.., |_, known| is_same(known)).collect();
+    if let Some((name, first)) = same.first() {
+        let is_part = first.state == FollowerState::Silent && new.servers().hosts().count() == 1;
+        let host = if is_part { first.host.clone() } else { new.host };
+        let state = same.iter().map(|(_, it)| it.state).fold(new.state, Ord::max);
+        followers.insert(name.clone(), Follower { host, port: new.port, state });
         return;
     }
     let numbered = (2..=followers.len() + 1).map(|number| format!("{name}-{number}"));
@@ -261,7 +285,7 @@ mod tests {
     #[test]
     fn two_followers_may_have_the_same_name() {
         let mut followers = Followers::new();
-        for host in ["a", "c", "a,b"] {
+        for host in ["a", "c", "b", "a,b", "b"] {
             add(
                 &mut followers,
                 "main",

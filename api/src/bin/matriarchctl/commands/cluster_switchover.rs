@@ -11,7 +11,7 @@ use matriarch_config::{ClusterConfig, Follower, FollowerState, PermanentSlot};
 use matriarch_dcs::{Lsn, Moment, PeerAnswer, PostgresRole};
 use serde_json::{Value, json};
 
-use crate::cli::{ClusterArg, SwitchoverArgs};
+use crate::cli::{ClusterArg, ForceArg, SwitchoverArgs};
 use crate::cluster::ClusterAccess;
 use crate::cluster::members::{self, ListedMember, MemberList};
 use crate::cluster::rest::MemberClient;
@@ -38,6 +38,8 @@ pub struct PairClusterArgs {
     /// that streams from this cluster, or that this one streams from]
     #[arg(long, value_name = "OTHER")]
     with: Option<String>,
+    #[command(flatten)]
+    force: ForceArg,
 }
 
 /// One of the two clusters. It is reached through its members, because it may have another store.
@@ -232,6 +234,15 @@ async fn open(
 pub async fn pair(settings: &CtlSettings, args: &PairClusterArgs) -> anyhow::Result<()> {
     let [(mut own, here), (mut other, there)] =
         open(settings, &args.cluster, args.with.as_deref().unwrap_or_default()).await?;
+    for (old, new) in
+        [(&here, &there), (&there, &here)].into_iter().filter(|(old, new)| old.was_replaced_by(new))
+    {
+        let question = format!(
+            "{} has taken over. Let {} follow it, and give up the commits that it lacks?",
+            new.name, old.name
+        );
+        ensure!(args.force.force || prompt::confirm(&question)?, "nothing was changed");
+    }
     make_partners((&own, &here), (&other, &there)).await?;
     wait_for_logins([&mut own, &mut other]).await?;
     say(format!(
