@@ -3032,7 +3032,7 @@ _matriarchctl() {
             return 0
             ;;
         matriarchctl__subcmd__pair__subcmd__cluster)
-            opts="-f -h --with --format --help"
+            opts="-f -h --with --yes --force --format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

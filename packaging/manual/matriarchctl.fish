@@ -329,6 +329,7 @@ complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand promote-cluste
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand pair-cluster" -l with -d 'The other cluster: the URL of a member, a configuration file, or its name in the same etcd [default: the one that streams from this cluster, or that this one streams from]' -r
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand pair-cluster" -s f -l format -d 'Output format' -r -f -a "text\t''
 json\t''"
+complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand pair-cluster" -l force -l yes -d 'Do not ask'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand pair-cluster" -s h -l help -d 'Print help'
 complete -c matriarchctl -n "__fish_matriarchctl_using_subcommand flush" -s r -l role -d 'Only members with this role' -r -f -a "leader\t'Holds the leader lease'
 primary\t'Leads and accepts writes'
