@@ -38,7 +38,7 @@ def run(machine):
     for address in ["127.88.0.12", "127.88.0.13"]:
         until("the row", lambda: host.run(f"psql -h {address} -U postgres -Atc 'table t'", user="reader"))
     shown("-p 5433", "|t|1")
-    assert "matriarch" in host.run("psql -h 127.88.0.5 -U postgres -Atc 'show shared_preload_libraries'", user="reader")
+    assert "n1/data.preload.so" in host.run("cat /proc/$(head -1 n1/data/postmaster.pid)/maps", user="reader")
     shown("switchover", 'Successfully switched over to "n2"', omit=TABLE)
     settled()
     typed("tail -3")
