@@ -85,4 +85,4 @@ def sites(machine, members, page):
     play(other, page.command("promote-cluster"))
     sql(other, "insert into orders values (0)")
     until("the row on the first site", lambda: sql(first, "select count(*) from orders") == "1001")
-    play(first, page.command("systemctl disable"), "Removed")
+    until("the first site as a follower", lambda: "state: following" in other.run("matriarchctl show-config"))
