@@ -184,10 +184,7 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
         "" => Generations::default(),
         text => serde_json::from_str(text).with_context(|| format!("its {GENERATIONS} cannot be read"))?,
     };
-    let is_host = |host: &&str| {
-        !host.is_empty() && host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:".contains(it))
-    };
-    let listed = || hosts.split(',').filter(is_host);
+    let listed = || hosts.split(',').filter(|host| is_host(host));
     Ok(ServerAnswer {
         primary,
         other_version,
@@ -198,4 +195,9 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
         offer: serde_json::from_str(&offer).ok(),
         keyring_revision: keyring_revision.parse().unwrap_or_default(),
     })
+}
+
+/// True if a text from another cluster can be a host in the settings.
+pub fn is_host(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:".contains(it))
 }

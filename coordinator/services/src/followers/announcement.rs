@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use matriarch_config::{Follower, FollowerState};
 use matriarch_dcs::Moment;
+use matriarch_member::other_cluster::is_host;
 use matriarch_member::service::ServiceName;
 use matriarch_member::settings::Settings;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -43,7 +44,7 @@ impl Service for Announcer {
         let addresses = view.members.values().filter_map(|member| member.postgres_address());
         self.hosts.extend(addresses.filter(|(_, other)| *other == port).map(|(host, _)| host));
         self.hosts.insert(settings.node.postgresql.connect_address.host.clone());
-        self.hosts.retain(|host| is_word(host) && view.removed_hosts().values().all(|gone| gone != host));
+        self.hosts.retain(|host| is_host(host) && view.removed_hosts().values().all(|gone| gone != host));
         let is_paired = cluster.partner_cluster.as_ref().is_some_and(|partner| partner.overlaps(source));
         // Before the first clone there is no leader, and the source must know this cluster before it has any data.
         let speaks = background.status().lease.is_some() || view.leader.is_none();
@@ -102,10 +103,6 @@ pub(super) fn name_of(scope: &str) -> String {
     scope.replace(|it: char| !it.is_ascii_alphanumeric() && it != '-', "_")
 }
 
-fn is_word(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:".contains(it))
-}
-
 /// Returns the announcements on the local server. Only the roles of matriarch can make one.
 pub(super) async fn read_all(session: &PostgresSession, settings: &Settings) -> Vec<(String, Follower)> {
     let roles = &settings.node.postgresql.roles;
@@ -124,5 +121,5 @@ fn read(statement: &str) -> Option<(String, Follower)> {
     let [name, port, hosts] = words.as_slice() else { return None };
     let follower =
         Follower { host: (*hosts).to_owned(), port: port.parse().ok()?, state: FollowerState::Silent };
-    hosts.split(',').all(is_word).then(|| (name_of(name), follower))
+    hosts.split(',').all(is_host).then(|| (name_of(name), follower))
 }
