@@ -47,7 +47,6 @@ pub mod verdict;
 pub mod wall_clock;
 
 pub use change::check::protects;
-pub use change::promotion::record_promotion;
 
 /// The Patroni version that this node reports. Patroni members use it to choose their behaviour.
 pub const PATRONI_VERSION: &str = "4.1.5";

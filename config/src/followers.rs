@@ -33,7 +33,7 @@ pub enum FollowerState {
     Silent,
     /// It has answered as a standby cluster.
     Following,
-    /// It was promoted while it could not see this cluster at work.
+    /// It was promoted without an answer of this primary.
     TookOver,
 }
 

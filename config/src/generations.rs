@@ -22,6 +22,9 @@ struct Generation {
     since: String,
     /// The lowest number of its timelines.
     timeline: u32,
+    /// True if the primary of an unpaired source answered just before the promotion: a test or a migration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    beside_source: bool,
 }
 
 /// The last generations, oldest first. Empty if neither cluster was ever promoted.
@@ -33,8 +36,9 @@ impl Generations {
     #[must_use]
     pub fn read(document: &Value) -> Self {
         let Some(value) = document.get(KEY).filter(|value| !value.is_null()) else { return Self::default() };
-        Self::deserialize(value)
-            .unwrap_or_else(|_| Self(vec![Generation { since: value.to_string(), timeline: 0 }]))
+        Self::deserialize(value).unwrap_or_else(|_| {
+            Self(vec![Generation { since: value.to_string(), timeline: 0, beside_source: false }])
+        })
     }
 
     /// Puts them into the settings of a cluster.
@@ -65,6 +69,19 @@ impl Generations {
     #[must_use]
     pub fn is_news_to(&self, other: &Self) -> bool {
         !self.is_empty() && self != other && !other.is_after(self)
+    }
+
+    /// True if the last promotion was made beside a source that took writes, and so does not replace it.
+    #[must_use]
+    pub fn is_beside_source(&self) -> bool {
+        self.0.last().is_some_and(|last| last.beside_source)
+    }
+
+    /// Notes that the primary of the source has answered before the last promotion.
+    pub fn mark_beside_source(&mut self) {
+        if let Some(last) = self.0.last_mut() {
+            last.beside_source = true;
+        }
     }
 
     /// The lowest timeline number that a promotion may use.
@@ -101,7 +118,7 @@ impl Generations {
                 }
                 None => timeline,
             };
-            list.push(Generation { since: now.to_string(), timeline });
+            list.push(Generation { since: now.to_string(), timeline, beside_source: false });
         }
         Self(list.split_off(list.len().saturating_sub(MAX_GENERATIONS)))
     }

@@ -3,7 +3,7 @@
 
 pub mod check;
 pub mod log;
-pub(crate) mod promotion;
+pub mod promotion;
 pub mod verdict;
 
 use matriarch_dcs::StoreError;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations};
+use matriarch_config::{ClusterConfig, ClusterSwitchover, Generations, StandbyCluster};
 use matriarch_dcs::{ClusterView, url};
 use serde_json::Value;
 
@@ -36,4 +36,24 @@ pub fn record_promotion(view: &ClusterView, document: &mut Value) {
     });
     let is_demoted = after.standby_cluster.is_some() && after.partner_cluster.is_some();
     ClusterSwitchover::write(before.switchover().or(begun).as_ref().filter(|_| is_demoted), document);
+}
+
+/// Returns the source that this change of the settings leaves, unless it has no servers or is the partner.
+#[must_use]
+pub fn source_left<'a>(before: &'a ClusterConfig, after: &ClusterConfig) -> Option<&'a StandbyCluster> {
+    let source = before.standby_cluster.as_ref().filter(|_| after.standby_cluster.is_none())?;
+    let is_paired = after.partner_cluster.as_ref().is_some_and(|partner| partner.overlaps(source));
+    (!is_paired && source.hosts().next().is_some()).then_some(source)
+}
+
+/// Says what the last promotion means for the source that it has left.
+#[must_use]
+pub fn effect_on_source(generations: &Generations) -> &'static str {
+    if generations.is_beside_source() {
+        "the primary of the source has answered and goes on taking writes, as after a test or a migration: if this \
+         cluster replaces it, keep all clients away from it"
+    } else {
+        "no primary of the source has answered, so this is a takeover: a source that lists this cluster under \
+         followers stops taking writes when it reaches it"
+    }
 }

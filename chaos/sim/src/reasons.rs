@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 29] = [
+pub const ELSEWHERE: [(&str, &str, &str); 30] = [
     ("WasMember", "random scripts unmount no volume", "volume-missing"),
     ("VolumeAppeared", "random scripts unmount no volume", "volume-missing"),
     (
@@ -14,6 +14,11 @@ pub const ELSEWHERE: [(&str, &str, &str); 29] = [
     ),
     ("WaitForPartner", "random scripts have one cluster", "partner-unreachable"),
     ("WaitForFollower", "random scripts have one cluster", "follower-takes-over"),
+    (
+        "RecordPromotion",
+        "random scripts promote as matriarchctl does",
+        "standby-cluster-promoted-in-the-store",
+    ),
     ("PartnerIsStandby", "random scripts have one cluster", "partner-demotion-undone"),
     ("PartnerLeads", "random scripts have one cluster", "partner-has-taken-over"),
     (

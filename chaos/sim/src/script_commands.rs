@@ -365,6 +365,8 @@ impl World {
                 settings.generations =
                     Generations::after_change(&before, settings, (timeline.0, ""), Default::default());
             }
+            // As `patronictl` does it.
+            "standby_in_store" => settings.standby_cluster = standby(value),
             "slots" | "ignore_slots" => self.slots_setting(key, value)?,
             "use_slots" => settings.slots.enabled = value == "true",
             _ => self.synchronous_setting(key, value)?,

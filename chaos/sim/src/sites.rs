@@ -81,6 +81,19 @@ impl World {
         true
     }
 
+    /// Adds a generation for a promotion that has none.
+    pub(super) fn record_promotion(&mut self, name: &NodeName) -> CommandResult {
+        self.asks(name, true)?;
+        let timeline = self.store.records.claimed.1;
+        let settings = Arc::make_mut(&mut self.store.settings);
+        let mut before = settings.clone();
+        before.standby_cluster = Some(matriarch_config::StandbyCluster::default());
+        settings.generations =
+            Generations::after_change(&before, settings, (timeline.0, ""), Default::default());
+        self.store.records.config = Some(self.store.commit());
+        Ok(())
+    }
+
     /// Takes the generations of the partner. With `follows`, it also becomes the source of this cluster.
     pub(super) fn record_partner(&mut self, name: &NodeName, follows: bool) -> CommandResult {
         self.asks(name, true)?;

@@ -177,6 +177,7 @@ impl World {
             Step::AskPartner => self.ask_partner(name),
             Step::FollowPartner => self.record_partner(name, true)?,
             Step::UpdatePartner => self.record_partner(name, false)?,
+            Step::RecordPromotion => self.record_promotion(name)?,
             Step::AskToDetach(names) => self.ask_to_detach(name, names),
             Step::ReadLeaderHistory(of) => {
                 let at = self.now + ANSWER_DELAY;

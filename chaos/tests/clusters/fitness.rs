@@ -12,7 +12,7 @@ const PAGE: &str = include_str!("../../../docs/src/operate/os-upgrade.md");
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits until the member reports this defect, or none.
-async fn wait_defect(cluster: &Cluster, node: &ClusterNode, defect: Option<&str>) {
+pub async fn wait_defect(cluster: &Cluster, node: &ClusterNode, defect: Option<&str>) {
     let reports = until(TIMEOUT, defect.unwrap_or("no defect"), async || {
         let status = node.get("/patroni").await?.json();
         Ok((status["patroni"]["unfit"]["defect"].as_str() == defect).then_some(()))

@@ -4,16 +4,21 @@
 use std::time::Duration;
 
 use matriarch_chaos::cluster::packages;
+use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::backups::done;
 use crate::divergence::diverge;
+use crate::fitness::wait_defect;
 use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ADVICE: &str = "install it, or name its programs in MATRIARCH_POSTGRES_DIRS";
 /// The first version that applies a new `restore_command` with a reload.
 const RESTORE_BY_RELOAD: u32 = 14;
+/// The first version that records the version of a database's default collation.
+const RECORDS_DEFAULT_COLLATION: u32 = 15;
 /// The first version that synchronises slots to standbys.
 const SYNCS_SLOTS: u32 = 17;
 
@@ -109,6 +114,34 @@ async fn tour(major: u32) {
         postgres_synchronises_its_own_slots(&cluster).await;
     }
     switch_over(&cluster).await;
+    if major < RECORDS_DEFAULT_COLLATION {
+        a_new_glibc_is_noticed(&cluster).await;
+    }
+}
+
+/// The catalogs say that another glibc has built an index with the default collation.
+async fn a_new_glibc_is_noticed(cluster: &Cluster) {
+    let (leader, _) = cluster.roles().await.unwrap();
+    // Each glibc has this locale, and Postgres does not know that its order is that of bytes.
+    leader.sql("create database sorted template template0 encoding utf8 locale '/C.utf8'").await.unwrap();
+    let in_sorted = async |sql: &str| {
+        let session = SqlSession::open_in("sorted", "postgres", leader.postgres, TIMEOUT).await?;
+        session.rows(sql, TIMEOUT).await
+    };
+    in_sorted("create table people (name text primary key)").await.unwrap();
+    let pretend = "update pg_collation set collversion = '1.0' where collprovider = 'c' and collversion > '' returning 1";
+    let is_changed = until(TIMEOUT, "a version of glibc", async || Ok(in_sorted(pretend).await?.pop()));
+    cluster.explain(is_changed.await).unwrap();
+    for node in &cluster.nodes {
+        wait_defect(cluster, node, Some("collation")).await;
+    }
+    let file = "select pg_relation_filenode('people_pkey')";
+    let before = in_sorted(file).await.unwrap();
+    done(cluster, &["reindex", "--force"]).await;
+    assert_ne!(in_sorted(file).await.unwrap(), before);
+    for node in &cluster.nodes {
+        wait_defect(cluster, node, None).await;
+    }
 }
 
 /// Waits until every node has a copy of the slot. Replicas restart once for it, and cannot take

@@ -110,8 +110,8 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
     east.wait_answer(primary, "select count(*) from pg_stat_replication", "1", TIMEOUT).await.unwrap();
     primary.sql("insert into marks values ('only in the east')").await.unwrap();
     east.nodes.iter().for_each(matriarch_chaos::ClusterNode::kill);
-    let said = west.matriarchctl(&["promote-cluster", "--force"]).await.unwrap();
-    assert_eq!(said.code, Some(0), "{said:?}");
+    promote_in_store(&west).await;
+    west.wait_answer(west.leader().await.unwrap(), "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
 
     let writers = RunningClients::inserting(None, &east.servers(), 4, &HistoryWriter::new(Moment::now()));
     west.roles().await.unwrap().0.sql("truncate writes").await.unwrap();
@@ -141,6 +141,15 @@ async fn has_followers(source: &Cluster, wanted: &[&str]) {
     source.explain(has_them.await).unwrap();
 }
 
+/// Removes `standby_cluster` as `patronictl edit-config` does.
+async fn promote_in_store(cluster: &Cluster) {
+    let key = cluster.key("config");
+    let mut config: Value =
+        serde_json::from_str(&cluster.store.get(&key).await.unwrap().unwrap().value).unwrap();
+    config.as_object_mut().unwrap().remove("standby_cluster");
+    cluster.store.put(&key, &config.to_string()).await.unwrap();
+}
+
 /// Waits until `why` has these words.
 async fn says(cluster: &Cluster, words: &str) {
     let has_words = until(TIMEOUT, words, async || {
@@ -164,13 +173,34 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
         cluster
     };
 
-    // A promotion beside a running primary is a test, or a migration.
-    let (test, started) = (standby_cluster("test").await, "select pg_postmaster_start_time()");
-    let before = primary.cell(started).await.unwrap();
-    done(&test, &["promote-cluster", "--force"]).await;
-    has_followers(&east, &[]).await;
-    assert_eq!(primary.cell(started).await.unwrap(), before, "{}", east.report());
-    drop(test);
+    // The east reaches its follower all the time, as if it had missed a short outage.
+    for (in_store, is_cut_off) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (west, started) = (standby_cluster("test").await, "select pg_postmaster_start_time()");
+        let (primary, _) = east.roles().await.unwrap();
+        let before = primary.cell(started).await.unwrap();
+        if is_cut_off {
+            west.patch_config(&json!({"standby_cluster": {"port": 1}})).await.unwrap();
+        }
+        let effect = if is_cut_off { "this is a takeover" } else { "goes on taking writes" };
+        if in_store {
+            promote_in_store(&west).await;
+            west.wait_log(&west.nodes[0], effect, TIMEOUT).await.unwrap();
+        } else {
+            let said = west.matriarchctl(&["promote-cluster", "--force"]).await.unwrap();
+            assert!(said.code == Some(0) && said.err.contains(effect), "{said:?}");
+        }
+        if is_cut_off {
+            has_followers(&east, &["took_over"]).await;
+            says(&east, "run matriarchctl pair-cluster").await;
+            drop(west);
+            done(&east, &["edit-config", "--force", "-s", "followers="]).await;
+            east.wait_healthy(TIMEOUT).await.unwrap();
+        } else {
+            has_followers(&east, &[]).await;
+        }
+        let is_same = primary.cell(started).await.unwrap() == before;
+        assert_eq!(is_same, !is_cut_off, "{}", east.report());
+    }
 
     let west = standby_cluster("west").await;
     east.nodes.iter().for_each(matriarch_chaos::ClusterNode::kill);

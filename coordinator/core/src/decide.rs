@@ -17,8 +17,8 @@ use crate::step::Step;
 use crate::sync::detach;
 use crate::task::Task;
 use crate::{
-    election, failsafe, followers, hung_standby, leader, obsolete_data, operation, partner, replica,
-    store_rollback, unblock, update_memory, without_store,
+    cluster_promotion, election, failsafe, followers, hung_standby, leader, obsolete_data, operation,
+    partner, replica, store_rollback, unblock, update_memory, without_store,
 };
 
 /// Decides what this node does next.
@@ -30,6 +30,9 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let before = observation.takeover.is_some().then(|| memory.clone());
     let before_followers = (!observation.settings.followers.is_empty()).then(|| memory.clone());
     let decision = match observation.settings.partner_cluster {
+        _ if cluster_promotion::is_unrecorded(observation, &memory) => {
+            cluster_promotion::record_first(observation, memory.clone(), choose_rule(observation, memory))
+        }
         Some(_) => partner::check(observation, memory.clone(), choose_rule(observation, memory)),
         None => choose_rule(observation, memory),
     };

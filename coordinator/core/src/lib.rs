@@ -8,6 +8,7 @@
 extern crate alloc;
 
 mod bootstrap;
+mod cluster_promotion;
 pub mod cluster_switchover;
 pub mod data_dir;
 mod decide;

@@ -87,6 +87,8 @@ pub enum Step {
     FollowPartner,
     /// Add the new members of the partner cluster to the settings. In a standby cluster, also take its generations.
     UpdatePartner,
+    /// Add a generation for the promotion of this standby cluster to the settings.
+    RecordPromotion,
     /// Read the timeline history of this member's server.
     ReadLeaderHistory(NodeName),
     /// Set the upstream of the standby; `None` stops streaming. Reloads instead of a restart if the
@@ -162,6 +164,7 @@ impl fmt::Display for Step {
             Self::AskPartner => f.write_str("ask the partner cluster"),
             Self::FollowPartner => f.write_str("set standby_cluster"),
             Self::UpdatePartner => f.write_str("record what the partner cluster has said"),
+            Self::RecordPromotion => f.write_str("write generations"),
             Self::Acquire(_) => f.write_str("acquire lease"),
             Self::Fence(leader) => write!(f, "ask the fencer of {leader} to kill Postgres"),
             Self::RemoveLeader { leader, .. } => write!(f, "delete the leader key of {}", leader.name),

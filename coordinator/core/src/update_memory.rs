@@ -53,6 +53,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     update_sync(&mut memory.sync, seen);
     crate::replica::stall::update(&mut memory.replica.stall, seen);
     crate::partner::update(&mut memory.partner, seen);
+    crate::cluster_promotion::update(&mut memory.partner, seen);
     crate::fitness::update(&mut memory.fitness, seen);
     if !seen.holds_lease() {
         memory.intent = forget_leader_state(memory.intent);

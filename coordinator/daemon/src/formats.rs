@@ -46,6 +46,7 @@ fn the_files_of_the_last_release_are_read() {
 fn the_formats_since_then_are_read() {
     keeps_all_values::<matriarch_api::change::log::ChangeLog>("../0.2.0/changes.json");
     keeps_all_values::<matriarch_config::Followers>("../0.2.0/followers.json");
+    keeps_all_values::<matriarch_config::Generations>("../0.2.0/generations.json");
     keeps_all_values::<matriarch_node::jobs::pages::PageRecord>("../0.2.0/pages.json");
 }
 

@@ -26,8 +26,6 @@ pub struct ClusterReply {
     pub offer: Option<SwitchoverOffer>,
     /// The revision of its keyring; 0 if it has told none.
     pub keyring_revision: u64,
-    /// True if any server has answered.
-    pub is_reached: bool,
     /// Host and port of the server that takes writes.
     pub primary: Option<(String, u16)>,
     /// The major version of a server, if it is not that of this node.
@@ -100,7 +98,6 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> ClusterReply {
         wal_end: Lsn(0),
         offer: None,
         keyring_revision: 0,
-        is_reached: false,
         primary: None,
         other_version: None,
     };
@@ -113,7 +110,6 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> ClusterReply {
                 continue;
             }
         };
-        reply.is_reached = true;
         if !server.hosts.is_empty() {
             members = members.max(Some(server.hosts.len()));
         }

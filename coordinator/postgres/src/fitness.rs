@@ -6,7 +6,7 @@ use std::path::Path;
 
 use matriarch_dcs::{Defect, Unfit};
 
-use crate::indexes::Staleness;
+use crate::indexes::{self, Staleness};
 use crate::query::{PostgresSession, QueryError, SessionTimeouts};
 use crate::upgrade::inspection::sentence;
 use crate::upgrade::rows;
@@ -103,7 +103,7 @@ pub async fn examine(server: &ConnectTarget, database: &str) -> Result<Option<Un
         Some([library]) => {
             unfit(Defect::Library, format!("the library {library} of an extension in {database} is missing"))
         }
-        None => Ok(None),
+        None => indexes::record_glibc_version(&session).await.map(|()| None),
     }
 }
 

@@ -54,6 +54,34 @@ pub(crate) const TEXT_SEARCH_CHANGES: [(u32, &str); 3] = [
     (19, "definition ~ 'to_tsvector\\(''(?!simple)'"),
 ];
 
+/// Before Postgres 15, the default collation has no recorded version. These collations have that of glibc.
+fn with_glibc_version() -> String {
+    format!(
+        "pg_collation WHERE collnamespace = 'pg_catalog'::regnamespace AND collprovider = 'c'
+            AND collversion IS NOT NULL AND collcollate !~ '{BYTE_ORDER}'"
+    )
+}
+
+/// On a primary before Postgres 15, creates such a collation if the database needs one. `initdb` makes them only for
+/// the locales that are installed then. It is not dumped, and runs no event trigger.
+pub(crate) async fn record_glibc_version(session: &PostgresSession) -> Result<(), QueryError> {
+    if session.version() >= 150_000 {
+        return Ok(());
+    }
+    let sql = format!(
+        "SELECT format('CREATE COLLATION IF NOT EXISTS pg_catalog.matriarch_default (locale = %L)', locale)
+        FROM current_setting('lc_collate') AS locale
+        WHERE locale !~ '{BYTE_ORDER}' AND NOT current_setting('transaction_read_only')::bool
+            AND NOT EXISTS (SELECT FROM {})",
+        with_glibc_version()
+    );
+    for [create] in rows(session, &sql).await? {
+        session.simple("SET session_replication_role = replica; SET synchronous_commit = local").await?;
+        session.simple(&create).await?;
+    }
+    Ok(())
+}
+
 /// What has changed since the indexes were built. By default, only what the recorded versions of the collations show.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Staleness {
@@ -96,11 +124,10 @@ impl Staleness {
                     format('pg_database SET datcollversion = %L WHERE oid = %s', '{MIXED}', oid)
                 FROM pg_database WHERE datname = current_database() AND datcollversion IS NOT NULL"
             ),
-            // Its version is not recorded. But `initdb` has recorded that of glibc with each collation that it found.
             false => format!(
-                "(SELECT {DEFAULT}, 'default collation', {recorded} FROM pg_collation
-                WHERE oid < 16384 AND collprovider = 'c' AND collversion IS NOT NULL AND collcollate !~ '{BYTE_ORDER}'
-                    AND current_setting('lc_collate') !~ '{BYTE_ORDER}' ORDER BY oid LIMIT 1)"
+                "(SELECT {DEFAULT}, 'default collation', {recorded} FROM {}
+                    AND current_setting('lc_collate') !~ '{BYTE_ORDER}' ORDER BY oid LIMIT 1)",
+                with_glibc_version()
             ),
         };
         let sql = format!(

@@ -90,6 +90,7 @@ pub fn handle_stopped_server(seen: &Observation, memory: Memory, epoch: Epoch) -
         false if is_stopped_by_upgrade(seen, control) => {
             Reason::Busy(String::from("the start after pg_upgrade"))
         }
+        false if control.state == ControlState::ShutDown => Reason::StartAfterShutdown,
         false => Reason::CrashRestart { to_recover: control.to_recover },
     };
     let start = match control.state {

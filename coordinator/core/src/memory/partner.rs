@@ -1,5 +1,6 @@
 //! What a node remembers for the questions to the partner cluster.
 
+use matriarch_config::Generations;
 use matriarch_dcs::{Lsn, Moment};
 use serde::{Deserialize, Serialize};
 
@@ -14,4 +15,7 @@ pub struct PartnerMemory {
     pub waits_since: Option<Moment>,
     /// Where the local WAL has left the history of the partner. Kept from the stop until the rewind.
     pub fork: Option<Lsn>,
+    /// The generations of this standby cluster. Kept until a promotion has added one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_standby: Option<Generations>,
 }

@@ -132,6 +132,8 @@ pub enum Reason {
         /// Bytes of WAL to recover, as far as known.
         to_recover: u64,
     },
+    /// Postgres was shut down cleanly, and starts again under the lease.
+    StartAfterShutdown,
     /// Postgres ended unexpectedly. It is started again although this takes too long, because no
     /// other member can lead.
     NoOtherCandidate {
@@ -241,6 +243,8 @@ pub enum Reason {
     PartnerIsStandby,
     /// The server takes no writes, because a standby cluster that is not the partner has taken over, or may have.
     WaitForFollower(String),
+    /// `standby_cluster` was removed without a new generation.
+    RecordPromotion,
     // handing over
     /// A switchover starts.
     HandOver {

@@ -65,6 +65,7 @@ impl fmt::Display for Reason {
             Self::DemoteCluster => f.write_str("demoting: standby_cluster is set, so this cluster no longer accepts writes and follows the other one"),
             Self::WaitForPartner(why) => write!(f, "no writes until the partner cluster says that it is a standby cluster; {why}"),
             Self::WaitForFollower(why) => write!(f, "no writes, because the standby cluster {why}"),
+            Self::RecordPromotion => f.write_str("standby_cluster was removed in the store: recording the promotion for the other cluster first"),
             Self::PartnerLeads => f.write_str("the partner cluster has taken over: this cluster becomes its standby cluster"),
             Self::PartnerIsStandby => f.write_str("neither this standby cluster nor its partner takes writes: unless a switchover between them is under way, run matriarchctl promote-cluster in one of them"),
             Self::CreatedCluster => f.write_str("initialized a new cluster"),
@@ -93,6 +94,7 @@ impl fmt::Display for Reason {
                 f,
                 "Postgres exited unexpectedly: starting it again under the lease although that takes longer than primary_start_timeout, since no other member can lead ({obstacles})"
             ),
+            Self::StartAfterShutdown => f.write_str("Postgres was shut down: starting it again under the lease"),
             Self::CrashRestart { to_recover } => write!(f, "Postgres exited unexpectedly: starting it again under the lease ({to_recover} bytes of WAL to recover)"),
             Self::CannotStart(why) => write!(f, "Postgres cannot be started here ({why}): releasing the lease"),
             Self::CandidateReady(name) => write!(f, "Postgres is down here and {name} has all of its WAL: releasing the lease"),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use matriarch_api::change::check::settings_of;
 use matriarch_api::change::log::{Author, ChangeLog};
+use matriarch_api::change::promotion::record_promotion;
 use matriarch_api::change::verdict::{ChangeVerdict, StoredChange};
 use matriarch_api::change::{ChangeError, IfIgnored, MERGE_TRIES};
 use matriarch_api::command::CommandReply;
@@ -81,7 +82,7 @@ impl CommandRunner {
             return Err(ChangeError::Refused(why));
         }
         let mut recorded = document.clone();
-        matriarch_api::record_promotion(view, &mut recorded);
+        record_promotion(view, &mut recorded);
         // The member that a client has asked first may have written it, and died before its answer.
         if patch::same(before, &recorded) || patch::same(before, &document) {
             let parameters = matriarch_member::change::file::pending(view);

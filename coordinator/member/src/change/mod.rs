@@ -4,6 +4,7 @@
 pub mod file;
 pub mod lock_out;
 mod parameters;
+pub mod promotion;
 pub mod trial;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use matriarch_api::change::check::{self, Remarks, settings_of};
 use matriarch_api::change::log::{self, Author};
+use matriarch_api::change::promotion::record_promotion;
 use matriarch_api::change::verdict::{ChangeState, ChangeVerdict, StoredChange, goes_silent};
 use matriarch_api::change::{ChangeError, IfIgnored};
 use matriarch_api::client::RestClient;
@@ -94,7 +96,7 @@ impl Changer {
         rule: IfIgnored,
     ) -> Result<Checked, ChangeError> {
         let (before, mut remarks) = (settings_of(view), check::check(view, &after, rule)?);
-        matriarch_api::record_promotion(view, &mut after);
+        record_promotion(view, &mut after);
         let Some(own) = &self.settings else {
             return Ok(Checked { document: after, remarks, parameters: BTreeSet::new() });
         };
@@ -124,6 +126,7 @@ impl Changer {
             parameters
                 .extend(old.keys().chain(new.keys()).filter(|it| old.get(*it) != new.get(*it)).cloned());
         }
+        remarks.warnings.extend(promotion::ask_source(own, view, &mut after).await.map(str::to_owned));
         Ok(Checked { document: after, remarks, parameters })
     }
 

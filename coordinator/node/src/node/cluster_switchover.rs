@@ -1,6 +1,7 @@
 //! Asks the servers of both clusters, and makes the writes that `matriarch_core::cluster_switchover` decides.
 
 use futures::future::join_all;
+use matriarch_api::change::promotion::record_promotion;
 use matriarch_core::cluster_switchover::{Answers, Duty, SwitchoverStep};
 use std::time::Duration;
 
@@ -123,7 +124,7 @@ async fn try_step(context: &JobContext, duty: &Duty, lacks_since: &mut Option<Mo
 
 async fn promote(context: &JobContext, view: &ClusterView, mut document: Value) -> anyhow::Result<()> {
     patch::merge(&mut document, &json!({"standby_cluster": null}));
-    matriarch_api::record_promotion(view, &mut document);
+    record_promotion(view, &mut document);
     write(context, &document).await
 }
 

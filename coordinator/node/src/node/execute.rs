@@ -220,6 +220,7 @@ impl Node {
             Step::AskPartner => self.ask_partner(),
             Step::FollowPartner => self.record_partner(true).await?,
             Step::UpdatePartner => self.record_partner(false).await?,
+            Step::RecordPromotion => self.record_cluster_promotion()?,
             Step::AskToDetach(names) => {
                 let held = self.lease.state.borrow().leading();
                 let me = &self.config.settings.node.name;

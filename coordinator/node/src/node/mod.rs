@@ -3,6 +3,7 @@
 
 pub(crate) mod callbacks;
 mod closed_port;
+mod cluster_promotion;
 mod cluster_switchover;
 pub mod configuration;
 mod cut_off;

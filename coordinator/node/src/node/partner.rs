@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::node::Node;
+use crate::node::cluster_promotion::PromotionRecorder;
 use crate::node::cluster_switchover::SwitchoverWorker;
 
 /// The questions to the partner cluster.
@@ -21,6 +22,7 @@ pub struct Partner {
     asking: JoinSet<ClusterReply>,
     last: Option<ClusterReply>,
     pub(super) switchover: SwitchoverWorker,
+    pub(super) promotion: PromotionRecorder,
 }
 
 impl Partner {
@@ -61,6 +63,7 @@ impl Node {
     /// Returns the last answer, and reports a partner that needs a person. One that does not answer would keep this
     /// cluster from starting after a power failure.
     pub(super) fn partner_answer(&mut self) -> Option<PartnerAnswer> {
+        self.members.partner.promotion.observe(&self.config.settings);
         let cluster = &self.config.settings.cluster;
         let last = &mut self.members.partner.last;
         last.take_if(|reply| {

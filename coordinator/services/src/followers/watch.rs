@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use matriarch_api::problem::Kind;
 use matriarch_config::{ClusterConfig, Follower, FollowerState, Followers, Generations};
-use matriarch_core::{FollowerAnswer, FollowerAnswers, PartnerState};
+use matriarch_core::{FollowerAnswer, FollowerAnswers, PartnerAnswer, PartnerState};
 use matriarch_dcs::Moment;
-use matriarch_member::other_cluster::{self, ClusterReply};
+use matriarch_member::other_cluster;
 use matriarch_member::service::ServiceName;
 use matriarch_member::settings::Settings;
 
@@ -22,8 +22,6 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 const CREATION: Duration = Duration::from_secs(30);
 /// The pause between two questions of a primary.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time between two questions that follow each other. After more, this daemon has stood still.
-const MAX_GAP: Duration = Duration::from_secs(10);
 /// After this time without an answer, a start no longer waits for a follower. It may have been deleted.
 const SILENCE: Duration = Duration::from_secs(3600);
 
@@ -37,31 +35,26 @@ pub struct FollowerWatch {
 /// What this leader remembers of a follower.
 #[derive(Debug, Default)]
 struct Contact {
-    /// When it was last asked, if this server took writes and reached it then.
-    beside_primary: Option<Moment>,
     /// Since when this server has taken writes without knowing its role.
     unknown_since: Option<Moment>,
-    /// True after its promotion beside this primary: a test or a migration.
-    has_left: bool,
 }
 
 impl Contact {
-    /// Judges a reply, and returns what the settings must say. `None`: it no longer follows.
+    /// Judges an answer, and returns what the settings must say. `None`: it no longer follows.
     fn judge(
         &mut self,
-        reply: &ClusterReply,
+        answer: &PartnerAnswer,
         (state, own): (FollowerState, &Generations),
         takes_writes: bool,
     ) -> (FollowerAnswer, Option<FollowerState>) {
-        let (answer, asked) = (&reply.answer, reply.answer.asked);
-        let was_beside = takes_writes && self.beside_primary.is_some_and(|at| asked.since(at) <= MAX_GAP);
-        let has_claim = answer.generations.is_news_to(own);
-        let is_promoted = has_claim || matches!(answer.state, PartnerState::Primary(_));
-        self.has_left = is_promoted && (self.has_left || was_beside);
-        self.beside_primary = (takes_writes && reply.is_reached && !is_promoted).then_some(asked);
+        let (is_promoted, is_beside) =
+            (answer.generations.is_news_to(own), answer.generations.is_beside_source());
         let why = match &answer.state {
-            _ if self.has_left => return (FollowerAnswer::Standby, None),
-            _ if has_claim => return (FollowerAnswer::TookOver, Some(FollowerState::TookOver)),
+            _ if is_promoted && !is_beside => {
+                return (FollowerAnswer::TookOver, Some(FollowerState::TookOver));
+            }
+            // Until it takes writes, its last generation may be that of an earlier promotion.
+            PartnerState::Primary(_) if is_promoted => return (FollowerAnswer::Standby, None),
             PartnerState::Standby => {
                 self.unknown_since = None;
                 return (FollowerAnswer::Standby, Some(FollowerState::Following));
@@ -69,8 +62,8 @@ impl Contact {
             PartnerState::Primary(_) => "it takes writes".to_owned(),
             PartnerState::Unknown(why) => why.clone(),
         };
-        self.unknown_since = self.unknown_since.or(Some(asked)).filter(|_| takes_writes);
-        let is_gone = self.unknown_since.is_some_and(|since| asked.since(since) >= SILENCE);
+        self.unknown_since = self.unknown_since.or(Some(answer.asked)).filter(|_| takes_writes);
+        let is_gone = self.unknown_since.is_some_and(|since| answer.asked.since(since) >= SILENCE);
         (FollowerAnswer::Unknown(why), Some(if is_gone { FollowerState::Silent } else { state }))
     }
 }
@@ -167,9 +160,14 @@ impl FollowerWatch {
         for ((name, follower), reply) in std::mem::take(followers).into_iter().zip(replies) {
             let known = (follower.state, &settings.cluster.generations);
             let (answer, state) =
-                self.contacts.entry(name.clone()).or_default().judge(&reply, known, takes_writes);
+                self.contacts.entry(name.clone()).or_default().judge(&reply.answer, known, takes_writes);
             // Only a person takes that back: the cluster that has taken over may have commits.
             let state = if follower.state == FollowerState::TookOver { Some(follower.state) } else { state };
+            if state.is_none() {
+                tracing::warn!(
+                    "the standby cluster {name} was promoted as a test or a migration: both take writes"
+                );
+            }
             followers.extend(state.map(|state| (name.clone(), Follower { state, ..follower })));
             answers.insert(name, answer);
         }
@@ -227,50 +225,58 @@ fn doubt(
 
 #[cfg(test)]
 mod tests {
-    use matriarch_core::PartnerAnswer;
+    use matriarch_core::PartnerPrimary;
+    use matriarch_dcs::{Lsn, Timeline};
     use serde_json::json;
 
     use super::*;
 
-    /// Plays replies, each `(second, what the follower says, this server takes writes)`. Returns the last state.
-    fn after(replies: &[(u64, &str, bool)]) -> Option<FollowerState> {
+    /// Plays answers, each `(second, what the follower says, this server takes writes)`. Returns the last state.
+    fn after(answers: &[(u64, &str, bool)]) -> Option<FollowerState> {
         let (mut contact, mut state) = (Contact::default(), Some(FollowerState::Silent));
-        for &(second, said, takes_writes) in replies {
-            let generations = (said == "promoted").then(|| json!([{"since": "west", "timeline": 2}]));
+        for &(second, said, takes_writes) in answers {
+            let generation =
+                json!({"since": "west", "timeline": 2, "beside_source": said.contains("beside")});
+            let generations = said.contains("promoted").then(|| json!([generation]));
+            let primary = PartnerPrimary {
+                timeline: Timeline(2),
+                switches: Vec::new(),
+                settled: true,
+                other_version: None,
+                oldest_wal: Lsn(0),
+            };
             let answer = PartnerAnswer {
                 asked: Moment::default() + Duration::from_secs(second),
-                state: if said == "standby" {
-                    PartnerState::Standby
-                } else {
-                    PartnerState::Unknown(said.into())
+                state: match said.split(' ').next() {
+                    Some("standby") => PartnerState::Standby,
+                    Some("primary") => PartnerState::Primary(primary),
+                    _ => PartnerState::Unknown(said.into()),
                 },
                 generations: Generations::read(&json!({"generations": generations})),
                 hosts: Vec::new(),
                 removed: Vec::new(),
             };
-            let reply = ClusterReply {
-                answer,
-                wal_end: matriarch_dcs::Lsn(0),
-                offer: None,
-                keyring_revision: 0,
-                is_reached: said != "nothing",
-                primary: None,
-                other_version: None,
-            };
-            state = contact.judge(&reply, (state?, &Generations::default()), takes_writes).1;
+            state = contact.judge(&answer, (state?, &Generations::default()), takes_writes).1;
         }
         state
     }
 
     #[test]
-    fn only_a_promotion_beside_this_primary_is_no_takeover() {
-        let took_over = Some(FollowerState::TookOver);
-        assert_eq!(after(&[(0, "standby", true), (2, "promoted", true)]), None);
-        assert_eq!(after(&[(0, "one of two", true), (2, "promoted", true)]), None);
-        assert_eq!(after(&[(0, "standby", true), (2, "nothing", true), (7, "promoted", true)]), took_over);
-        assert_eq!(after(&[(0, "standby", true), (60, "promoted", true)]), took_over);
-        assert_eq!(after(&[(0, "standby", false), (2, "promoted", false)]), took_over);
-        assert_eq!(after(&[(0, "promoted", true)]), took_over);
+    fn only_the_follower_knows_whether_its_promotion_is_a_takeover() {
+        let (following, took_over) = (Some(FollowerState::Following), Some(FollowerState::TookOver));
+        for (said, state) in [
+            ("primary promoted", took_over),
+            ("standby promoted", took_over),
+            ("minority promoted", took_over),
+            ("primary promoted beside", None),
+            ("standby promoted beside", following),
+            ("primary", following),
+        ] {
+            for (before, takes_writes) in [("standby", true), ("nothing", true), ("standby", false)] {
+                let answers = [(0, "standby", true), (2, before, takes_writes), (4, said, takes_writes)];
+                assert_eq!(after(&answers), state, "{answers:?}");
+            }
+        }
     }
 
     #[test]

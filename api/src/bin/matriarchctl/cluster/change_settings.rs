@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use matriarch_api::change::promotion::record_promotion;
 use matriarch_api::change::verdict::{ChangeState, ChangeVerdict, StoredChange, goes_silent};
 use matriarch_api::change::{ChangeError, IfIgnored, MERGE_TRIES, check, log};
 use matriarch_api::command::config::{CHANGE_CONFIG, NewSettings};
@@ -102,7 +103,7 @@ async fn write_directly(
     let mut warnings = check::check(view, &after, IfIgnored::Refuse)?.warnings;
     let (store, present) = (access.store(), access.view().await.context(UNKNOWN)?);
     let is_written = patch::same(check::settings_of(&present), &after);
-    matriarch_api::record_promotion(view, &mut after);
+    record_promotion(view, &mut after);
     let revision = match present.config.as_ref().filter(|_| is_written) {
         Some(config) => config.revision,
         None => match log::write(store, view, (&author(command), &after), Vec::new()).await {

@@ -2,7 +2,9 @@
 
 use anyhow::{Context, bail};
 use clap::Args;
-use matriarch_config::NodeName;
+use matriarch_api::change::check::settings_of;
+use matriarch_api::change::promotion::{effect_on_source, source_left};
+use matriarch_config::{ClusterConfig, NodeName};
 use matriarch_dcs::{ClusterView, Member, PostgresRole};
 use serde_json::{Map, Value, json};
 
@@ -167,8 +169,12 @@ async fn change(
     let limit = seen.loop_wait * TIMEOUT_CYCLES;
     let reached = access.wait_until(limit, |view| direction.is_done(view, leader));
     let reached = progress::with_progress(access, reached).await.with_context(|| direction.advice())?;
-    if reached.is_none() {
+    let Some(reached) = reached else {
         bail!("cluster {cluster} is not {stem}ed after {} seconds: {}", limit.as_secs(), direction.advice());
+    };
+    let [before, after] = [&view, &reached].map(|view| ClusterConfig::from_document(settings_of(view)).0);
+    if source_left(&before, &after).is_some() {
+        prompt::note(format!("Warning: {}", effect_on_source(&after.generations)));
     }
     say(format!("{} cluster is successfully {stem}ed", time::stamp(false)))?;
     switchover::table(access, &access.read_state().await?)
