@@ -111,7 +111,7 @@ async fn two_clusters_change_places_and_a_lost_one_follows() {
     primary.sql("insert into marks values ('only in the east')").await.unwrap();
     east.nodes.iter().for_each(matriarch_chaos::ClusterNode::kill);
     promote_in_store(&west).await;
-    west.wait_answer(west.leader().await.unwrap(), "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
+    west.wait_leader(&[], TIMEOUT).await.unwrap();
 
     let writers = RunningClients::inserting(None, &east.servers(), 4, &HistoryWriter::new(Moment::now()));
     west.roles().await.unwrap().0.sql("truncate writes").await.unwrap();
@@ -179,7 +179,7 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
         let (primary, _) = east.roles().await.unwrap();
         let before = primary.cell(started).await.unwrap();
         if is_cut_off {
-            west.patch_config(&json!({"standby_cluster": {"port": 1}})).await.unwrap();
+            west.patch_config_on(&west.nodes[0], &json!({"standby_cluster": {"port": 1}})).await.unwrap();
         }
         let effect = if is_cut_off { "this is a takeover" } else { "goes on taking writes" };
         if in_store {

@@ -224,6 +224,10 @@ impl TwoClusters {
         if self.records_promotions {
             settings.generations =
                 Generations::after_change(&before, settings, (timeline.0, SIDES[side]), now);
+        } else {
+            // Otherwise the leader would add the generation.
+            let daemons = world.nodes.values_mut().filter_map(|node| node.daemon.as_mut());
+            daemons.for_each(|daemon| daemon.memory.partner.as_standby = None);
         }
         world.store.records.config = Some(world.store.commit());
         world.say(">", "promote-cluster");
