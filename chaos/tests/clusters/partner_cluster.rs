@@ -173,12 +173,18 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
         cluster
     };
 
-    // The east reaches its follower all the time, as if it had missed a short outage.
+    // The east reaches its follower all the time, as if it had missed a short outage. A crash in it is no outage.
     for (in_store, is_cut_off) in [(false, false), (true, false), (false, true), (true, true)] {
         let (west, started) = (standby_cluster("test").await, "select pg_postmaster_start_time()");
         let (primary, _) = east.roles().await.unwrap();
         let before = primary.cell(started).await.unwrap();
-        if is_cut_off {
+        let has_crashed = !in_store && !is_cut_off;
+        if has_crashed {
+            for node in &east.nodes {
+                east.wait_answer(node, "show matriarch.has_followers", "on", TIMEOUT).await.unwrap();
+            }
+            primary.kill_postmaster();
+        } else if is_cut_off {
             west.patch_config_on(&west.nodes[0], &json!({"standby_cluster": {"port": 1}})).await.unwrap();
         }
         let effect = if is_cut_off { "this is a takeover" } else { "goes on taking writes" };
@@ -194,12 +200,11 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
             says(&east, "run matriarchctl pair-cluster").await;
             drop(west);
             done(&east, &["edit-config", "--force", "-s", "followers="]).await;
-            east.wait_healthy(TIMEOUT).await.unwrap();
-        } else {
-            has_followers(&east, &[]).await;
         }
+        has_followers(&east, &[]).await;
+        east.wait_healthy(TIMEOUT).await.unwrap();
         let is_same = primary.cell(started).await.unwrap() == before;
-        assert_eq!(is_same, !is_cut_off, "{}", east.report());
+        assert_eq!(is_same, !is_cut_off && !has_crashed, "{}", east.report());
     }
 
     let west = standby_cluster("west").await;

@@ -10,7 +10,7 @@ use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
 use matriarch_postgres::{ConnectTarget, replication};
 use tokio::task::JoinSet;
 
-use crate::settings::{GENERATIONS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings};
+use crate::settings::{GENERATIONS, HAS_FOLLOWERS, HOSTS, KEYRING_REVISION, SWITCHOVER, Settings};
 
 /// Time limit for all queries to one server.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,6 +26,8 @@ pub struct ClusterReply {
     pub offer: Option<SwitchoverOffer>,
     /// The revision of its keyring; 0 if it has told none.
     pub keyring_revision: u64,
+    /// True if a server says that the takeover of a follower would stop its cluster.
+    pub has_followers: bool,
     /// Host and port of the server that takes writes.
     pub primary: Option<(String, u16)>,
     /// The major version of a server, if it is not that of this node.
@@ -54,6 +56,7 @@ struct ServerAnswer {
     wal_end: Lsn,
     offer: Option<SwitchoverOffer>,
     keyring_revision: u64,
+    has_followers: bool,
 }
 
 /// Asks these servers.
@@ -98,6 +101,7 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> ClusterReply {
         wal_end: Lsn(0),
         offer: None,
         keyring_revision: 0,
+        has_followers: false,
         primary: None,
         other_version: None,
     };
@@ -110,6 +114,7 @@ async fn ask(servers: Vec<ConnectTarget>, own: OwnCluster) -> ClusterReply {
                 continue;
             }
         };
+        reply.has_followers |= server.has_followers;
         if !server.hosts.is_empty() {
             members = members.max(Some(server.hosts.len()));
         }
@@ -168,14 +173,14 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
             },
         });
     }
-    let parameters = [GENERATIONS, HOSTS, SWITCHOVER, KEYRING_REVISION];
+    let parameters = [GENERATIONS, HOSTS, SWITCHOVER, KEYRING_REVISION, HAS_FOLLOWERS];
     let sql = format!(
         "SELECT {}, CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) END",
         parameters.map(|name| format!("current_setting('{name}', true)")).join(", ")
     );
     let mut values = session.simple(&sql).await?.into_iter().flatten().map(Option::unwrap_or_default);
-    let [generations, hosts, offer, keyring_revision, wal_end] =
-        [(); 5].map(|()| values.next().unwrap_or_default());
+    let [generations, hosts, offer, keyring_revision, has_followers, wal_end] =
+        [(); 6].map(|()| values.next().unwrap_or_default());
     let generations = match generations.as_str() {
         "" => Generations::default(),
         text => serde_json::from_str(text).with_context(|| format!("its {GENERATIONS} cannot be read"))?,
@@ -190,6 +195,7 @@ async fn ask_server(server: &ConnectTarget, own: &OwnCluster) -> anyhow::Result<
         wal_end: wal_end.parse().unwrap_or_default(),
         offer: serde_json::from_str(&offer).ok(),
         keyring_revision: keyring_revision.parse().unwrap_or_default(),
+        has_followers: has_followers == "on",
     })
 }
 

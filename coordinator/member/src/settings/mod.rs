@@ -33,6 +33,8 @@ use rustix::process::geteuid;
 
 /// The parameter in which the partner cluster reads the generations, as JSON. A standby cluster does not set it.
 pub const GENERATIONS: &str = "matriarch.generations";
+/// The parameter that is on if the takeover of a follower would stop this cluster.
+pub const HAS_FOLLOWERS: &str = "matriarch.has_followers";
 /// The parameter in which it reads [`Settings::hosts`], separated by commas.
 pub const HOSTS: &str = "matriarch.hosts";
 /// The parameter in which it reads a [`SwitchoverOffer`], as JSON.
@@ -332,6 +334,9 @@ impl Settings {
         if self.cluster.standby_cluster.is_none() && !self.cluster.generations.is_empty() {
             parameters
                 .insert(GENERATIONS.to_owned(), serde_json::json!(self.cluster.generations).to_string());
+        }
+        if self.cluster.standby_cluster.is_none() && !self.cluster.followers.is_empty() {
+            parameters.insert(HAS_FOLLOWERS.to_owned(), "on".to_owned());
         }
         if let Some(switchover) = self.cluster.switchover() {
             let offer = SwitchoverOffer {

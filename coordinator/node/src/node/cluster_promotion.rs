@@ -57,11 +57,7 @@ async fn record(before: Arc<Settings>, mut view: ClusterView, dcs: Dcs) -> anyho
         return Ok(());
     }
     record_promotion(&view, &mut document);
-    let effect = ask_source(&before, &view, &mut document).await;
-    if dcs.write_config(&document, Some(revision)).await?
-        && let Some(effect) = effect
-    {
-        tracing::warn!("this standby cluster is promoted; {effect}");
-    }
+    ask_source(&before, &view, &mut document).await;
+    dcs.write_config(&document, Some(revision)).await?;
     Ok(())
 }
