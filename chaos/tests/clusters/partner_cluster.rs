@@ -218,8 +218,11 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
     has_followers(&east, &["took_over"]).await;
     says(&east, "run matriarchctl pair-cluster").await;
     west.wait_answer(&west.nodes[0], "select pg_is_in_recovery()", "f", TIMEOUT).await.unwrap();
-    let listed = east.matriarchctl(&["list"]).await.unwrap();
-    assert!(format!("{}{}", listed.out, listed.err).contains("pair-cluster"), "{listed:?}");
+    // While the leader asks its standby again, that is its reason.
+    let is_listed = until(TIMEOUT, "the way out in list", async || {
+        Ok(east.matriarchctl(&["list"]).await?.err.contains("pair-cluster").then_some(()))
+    });
+    east.explain(is_listed.await).unwrap();
     done(&east, &["pair-cluster", "--force", "--with", &file(&west)]).await;
     follows(&east, &west, "back").await;
     has_followers(&east, &[]).await;
