@@ -348,12 +348,9 @@ async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
     start(&cluster, leader);
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     clients.work().await.unwrap();
-    assert_eq!(
-        cluster.explain(Ok(clients.end().await.failed)).unwrap(),
-        Vec::<String>::new(),
-        "{}",
-        cluster.report()
-    );
+    let (failed, logs) = (clients.end().await.failed, [n1, n2, n3].map(ClusterNode::whole_log).concat());
+    let about_pools: Vec<&str> = logs.lines().filter(|line| line.contains("PgBouncer at")).collect();
+    assert_eq!(failed, Vec::<String>::new(), "{}", about_pools.join("\n"));
     assert_eq!(
         [n1, n2, n3].map(|node| pool_process(node).unwrap()),
         pools,
