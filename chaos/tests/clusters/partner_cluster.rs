@@ -173,7 +173,7 @@ async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
         cluster
     };
 
-    // The east reaches its follower all the time, as if it had missed a short outage. A crash in it is no outage.
+    // The east always reaches its follower, as after a short outage that it missed. Its own crash is not an outage.
     for (in_store, is_cut_off) in [(false, false), (true, false), (false, true), (true, true)] {
         let (west, started) = (standby_cluster("test").await, "select pg_postmaster_start_time()");
         let (primary, _) = east.roles().await.unwrap();

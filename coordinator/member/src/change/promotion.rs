@@ -22,7 +22,7 @@ use crate::settings::Settings;
 /// Linux repeats the first packet of a connection after a second. A later answer may come from a link that was down
 /// when the operator decided.
 const FIRST_PACKET_TIMEOUT: Duration = Duration::from_millis(900);
-/// The connections to each server, so that one lost packet is no outage.
+/// The connections to each server, so that one lost packet is not an outage.
 const CONNECTIONS: usize = 3;
 /// How long a source whose standbys answer may take to change its leader.
 const LEADER_CHANGE: Duration = Duration::from_secs(10);
