@@ -304,6 +304,36 @@ fn no_banned_word_is_used() {
     assert_eq!(ignores_no_test("#[test]\n#[ignore]\nfn a() {}").len(), 1);
 }
 
+/// The files that may make a command themselves. The first keeps root's rights from programs. The others start only
+/// programs with a fixed name, or those that the caller's shell names.
+const MAKE_COMMANDS: [&str; 8] = [
+    "coordinator/os/src/root.rs",
+    "coordinator/daemon/src/commands/container.rs",
+    "coordinator/daemon/src/main.rs",
+    "coordinator/daemon/src/startup/pid1.rs",
+    "coordinator/daemon/src/bin/matriarch-guard/shell.rs",
+    "coordinator/daemon/src/bin/matriarch-guard/shim.rs",
+    "coordinator/postgres/build.rs",
+    "api/src/bin/matriarchctl/commands/edit_config.rs",
+];
+
+fn makes_no_command(text: &str) -> Vec<String> {
+    let lines = before_tests(text).lines().filter(|line| line.contains("Command::new"));
+    lines
+        .map(|line| format!("this could run as root: use Program or root::command: {}", line.trim()))
+        .collect()
+}
+
+#[test]
+fn programs_are_started_in_one_place() {
+    let is_product =
+        |path: &str| ["api/", "config/", "coordinator/", "dcs/"].iter().any(|top| path.starts_with(top));
+    let is_checked =
+        |path: &str| is_rust(path) && !is_test(path) && is_product(path) && !MAKE_COMMANDS.contains(&path);
+    complain(|path, text| if is_checked(path) { makes_no_command(text) } else { vec![] });
+    assert_eq!(makes_no_command("Command::new(bin_dir.join(\"postgres\"))").len(), 1);
+}
+
 #[test]
 fn errors_print_their_cause_once() {
     complain(|path, text| if is_rust(path) && !is_test(path) { causes_appear_once(text) } else { vec![] });

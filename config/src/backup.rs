@@ -11,6 +11,7 @@ use jiff::ZonedDateTime;
 use crate::drill::DrillSettings;
 use crate::dump::DumpSettings;
 use crate::problem::Problem;
+use crate::quoting::shell_word;
 use crate::tree::YamlNode;
 use crate::{pgbackrest_options, quantity, read};
 
@@ -242,8 +243,9 @@ impl BackupConfig {
     /// Returns the values of `archive_command` and `restore_command` for pgBackRest with these settings.
     #[must_use]
     pub fn pgbackrest_commands(&self, file: &Path) -> (String, String) {
-        let file = quoted(&file.display().to_string());
-        let tool = format!("pgbackrest --config={file} --stanza={}", quoted(&self.stanza)).replace('%', "%%");
+        let file = shell_word(&file.display().to_string());
+        let tool =
+            format!("pgbackrest --config={file} --stanza={}", shell_word(&self.stanza)).replace('%', "%%");
         (format!("{tool} archive-push %p"), format!("{tool} archive-get %f \"%p\""))
     }
 
@@ -251,8 +253,8 @@ impl BackupConfig {
     /// variables in the file with the keys.
     #[must_use]
     pub fn shell_prefix(&self) -> String {
-        let (repository, stanza) = (quoted(&self.repository.to_string()), quoted(&self.stanza));
-        let file = self.credentials_file.as_ref().map(|file| quoted(&file.display().to_string()));
+        let (repository, stanza) = (shell_word(&self.repository.to_string()), shell_word(&self.stanza));
+        let file = self.credentials_file.as_ref().map(|file| shell_word(&file.display().to_string()));
         let keys = file.map(|file| format!(". {file}; ")).unwrap_or_default();
         format!("set -a; REPOSITORY={repository}; STANZA={stanza}; {keys}")
     }
@@ -270,11 +272,6 @@ pub fn backup_folder(data_dir: &Path) -> PathBuf {
 #[must_use]
 pub fn pgbackrest_file(data_dir: &Path) -> PathBuf {
     backup_folder(data_dir).join("pgbackrest.conf")
-}
-
-/// Quotes a word for the shell.
-pub(crate) fn quoted(word: &str) -> String {
-    shlex::try_quote(word).map_or_else(|_| word.to_owned(), std::borrow::Cow::into_owned)
 }
 
 /// Returns the wrong values of the section.

@@ -79,6 +79,12 @@ fn with_backslashes(value: &str, is_special: fn(char) -> bool) -> String {
     escaped
 }
 
+/// Returns a word for a shell.
+#[must_use]
+pub fn shell_word(word: &str) -> String {
+    shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default().into_owned()
+}
+
 /// Encodes a user, a password or a database for a URL (RFC 3986).
 #[must_use]
 pub fn url_part(text: &str) -> String {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::backup::quoted;
+use crate::quoting::shell_word;
 
 /// The name of the shell function in a wrapped command. The daemon finds its shell by this word.
 pub const WRAPPER: &str = "unless_skipped";
@@ -12,7 +12,7 @@ pub const WRAPPER: &str = "unless_skipped";
 #[must_use]
 pub fn wrap(command: &str, skip_file: &Path) -> String {
     // Postgres replaces `%p` and others, so `%` is doubled.
-    let file = quoted(&skip_file.display().to_string()).replace('%', "%%");
+    let file = shell_word(&skip_file.display().to_string()).replace('%', "%%");
     format!("{WRAPPER}() {{ test ! -e {file} || exit 1; }}; {WRAPPER}; trap {WRAPPER} EXIT; {command}")
 }
 

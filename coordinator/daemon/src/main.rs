@@ -116,6 +116,7 @@ enum DaemonCommand {
 }
 
 fn main() -> ExitCode {
+    matriarch_os::root::withhold_from_programs();
     if let Some(error) = matriarch_postgres::upgrade::private_server::run_as_pg_ctl() {
         eprintln!("matriarch: pg_ctl cannot be started: {error}");
         return ExitCode::FAILURE;
@@ -189,7 +190,10 @@ fn main() -> ExitCode {
             if let Some(patroni) = &cli.from_patroni {
                 run(commands::from_patroni::run(patroni, file, &cli.new_cluster))
             } else if cli.new_cluster.is_new() || !commands::generate_config::server_runs(dsn) {
-                run(commands::generate_config::of_new_cluster(file, dsn, &cli.new_cluster))
+                let dir = file.and_then(|file| Some(std::path::absolute(file).ok()?.parent()?.to_owned()));
+                let generate =
+                    async || commands::generate_config::of_new_cluster(file, dsn, &cli.new_cluster).await;
+                run(async { commands::as_owner_of(dir.as_deref(), generate) })
             } else {
                 run(commands::generate_config::of_server(file, dsn))
             }

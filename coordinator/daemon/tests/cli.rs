@@ -99,3 +99,54 @@ fn standby_only_leaves_a_running_server_alone() {
     assert_eq!(said.status.code(), Some(0), "{said:?}");
     assert!(!data.join("standby.signal").exists());
 }
+
+/// The programs note who runs them. For root, the files are root's first, and then another user's.
+#[test]
+fn root_runs_no_program_that_a_file_names() {
+    use std::os::unix::fs::{PermissionsExt as _, chown};
+    let owners = if rustix::process::geteuid().is_root() { vec![None, Some(4711)] } else { vec![None] };
+    for owner in owners {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name).display().to_string();
+        let script =
+            format!("#!/bin/sh\ntouch {}$(id -u)\necho 'postgres (PostgreSQL) 15.1'\n", at("ran-as-"));
+        std::fs::write(at("script"), script).unwrap();
+        for name in ["postgres", "initdb", "pg_rewind", "pgbackrest"] {
+            assert!(
+                Command::new("install").args(["-m755", &at("script"), &at(name)]).status().unwrap().success()
+            );
+        }
+        let yaml = format!(
+            "scope: demo\nname: n1\nrestapi: {{listen: '127.0.0.1:1'}}\netcd3: {{host: '127.0.0.1:1'}}\n\
+             postgresql: {{listen: '127.0.0.1:2', data_dir: {}, bin_dir: {}, \
+             authentication: {{superuser: {{username: p}}, replication: {{username: r}}}}}}\n",
+            at("data"),
+            at("")
+        );
+        let (file, new, copy, repository) = (at("n1.yml"), at("new.yml"), at("copy.yml"), at("repository"));
+        std::fs::write(&file, yaml).unwrap();
+        std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o777)).unwrap();
+        [&file, &at("")].iter().for_each(|path| chown(path, owner, owner).unwrap());
+        let generate = ["--generate-config", "--members", "n1=127.0.0.1"];
+        let mut commands = vec![
+            vec!["check", &file],
+            vec!["doctor", &file],
+            vec!["inspect", "-c", &file, "entry"],
+            [&generate[..], &[&new]].concat(),
+        ];
+        commands.extend(owner.map(|_| [&generate[..], &["--restore-from", &repository, &copy]].concat()));
+        for arguments in commands {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_matriarch"));
+            command.args(&arguments).env_clear().env("PATH", format!("{}:/usr/bin:/bin", at("")));
+            let said = command.env("PATRONI_POSTGRESQL_BIN_DIR", at("")).output().unwrap();
+            let mut users = Vec::new();
+            for entry in std::fs::read_dir(&dir).unwrap().flatten() {
+                if let Some(user) = entry.file_name().to_str().unwrap().strip_prefix("ran-as-") {
+                    users.push(user.parse::<u32>().unwrap());
+                    std::fs::remove_file(entry.path()).unwrap();
+                }
+            }
+            assert!(!users.is_empty() && !users.contains(&0), "{arguments:?} as {users:?}: {said:?}");
+        }
+    }
+}

@@ -12,6 +12,7 @@ pub mod page_cache;
 pub mod pidfd;
 pub mod program;
 mod program_output;
+pub mod root;
 pub mod sched_setattr;
 mod system_calls;
 pub mod systemd;

@@ -19,10 +19,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
 use tokio::process::Child;
 
-use crate::activity;
 use crate::confinement::{Sandbox, confine, mount_over};
 use crate::pidfd::Pidfd;
 use crate::program_output::{BoundedBuffer, read_output};
+use crate::{activity, root};
 
 /// More standard output than this is an error, in bytes. The caller would take a part for the whole.
 const MAX_OUTPUT: usize = 256 << 20;
@@ -144,6 +144,7 @@ pub struct Program {
     dir: Option<PathBuf>,
     keep_environment: bool,
     keep_net_admin: bool,
+    is_systemctl: bool,
     prints_messages: bool,
     input: Option<Vec<u8>>,
     /// What it may reach. `None` allows all.
@@ -167,6 +168,7 @@ impl Program {
             dir: None,
             keep_environment: false,
             keep_net_admin: false,
+            is_systemctl: false,
             prints_messages: false,
             input: None,
             sandbox: None,
@@ -178,6 +180,11 @@ impl Program {
     pub fn with_niceness(path: impl Into<PathBuf>, niceness: &str) -> Self {
         let Self { path, name, .. } = Self::new(path);
         Self { name, ..Self::new("nice").args(["-n", niceness]).arg(path) }
+    }
+
+    /// `systemctl`, the only program that [may run as root](root).
+    pub fn systemctl() -> Self {
+        Self { is_systemctl: true, ..Self::new("systemctl") }
     }
 
     /// Adds one argument.
@@ -367,7 +374,7 @@ impl Program {
     }
 
     fn command(&self) -> std::process::Command {
-        let mut command = std::process::Command::new(&self.path);
+        let mut command = if self.is_systemctl { root::systemctl() } else { root::command(&self.path) };
         command.args(&self.args);
         let daemon_env = std::env::vars_os();
         let mut child_env =

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use matriarch_config::{postgres_parameters, quantity};
-use matriarch_os::program::{CommandError, Program};
+use matriarch_os::program::{CommandError, Output, Program};
 
-use crate::Paths;
 use crate::query::{PostgresSession, QueryError};
+use crate::{Paths, conf};
 
 /// Time limit for the server's program.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ impl ParameterCatalog {
     /// Removes parameters that the server does not know (P142) or cannot parse, and moves numbers
     /// into the valid range (P143). Returns the changes.
     ///
-    /// The installed server checks the values without any configuration file. Names with a dot
+    /// The installed server checks the values without the files of the node. Names with a dot
     /// belong to extensions and are accepted.
     pub async fn make_valid(
         &self,
@@ -160,18 +160,47 @@ async fn first_error(
     paths: &Paths,
     parameters: &BTreeMap<String, String>,
 ) -> Result<Option<ConfigErrorMessage>, CommandError> {
-    let checked = parameters.iter().filter(|(name, _)| !PLACES.contains(&name.as_str()));
-    let values: Vec<String> = checked.map(|(name, value)| format!("{name}={value}")).collect();
-    if values.is_empty() {
+    let mut checked = parameters.clone();
+    checked.retain(|name, _| !PLACES.contains(&name.as_str()));
+    if checked.is_empty() {
         return Ok(None);
     }
-    // The server checks its arguments before it looks for this directory, which does not exist.
-    let program = Program::new(paths.program("postgres"))
-        .args(["-C", "port", "-D", "/dev/null/none"])
-        .args(values.iter().flat_map(|value| ["-c", value.as_str()]))
-        .in_c_locale();
-    let answer = program.run(TIMEOUT).await?;
-    Ok(ConfigErrorMessage::read(&answer.errors()))
+    let errors = read_alone(paths, &checked).await?.errors();
+    let lines: Vec<&str> = errors.lines().filter(|line| !line.contains(NO_AUTO_CONF)).collect();
+    let Some(message) = ConfigErrorMessage::read(&lines.join("\n")) else { return Ok(None) };
+    // An error in a name comes with the number of its line, which says nothing to the operator.
+    let at_line = message.0.split_once(&format!(" in file \"{INPUT}\" line ")).and_then(|(_, after)| {
+        let number: usize = after.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
+        checked.keys().nth(number.checked_sub(1)?)
+    });
+    let unknown = |name| ConfigErrorMessage(format!("unrecognized configuration parameter \"{name}\""));
+    Ok(Some(at_line.map_or(message, unknown)))
+}
+
+/// The standard input of a program, as a file.
+const INPUT: &str = "/proc/self/fd/0";
+/// The file that a server without a data directory misses.
+const NO_AUTO_CONF: &str = "\"/dev/null/postgresql.auto.conf\"";
+
+/// Lets the server read only these parameters, one on each line. They are its input, because they may hold keys, and
+/// every user of the host can read arguments.
+async fn read_alone(paths: &Paths, parameters: &BTreeMap<String, String>) -> Result<Output, CommandError> {
+    let lines: String = parameters.iter().map(|(name, value)| conf::line(name, value)).collect();
+    let bin_dir = paths.bin_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
+    let program = Program::new(Paths { bin_dir, ..paths.clone() }.program("postgres"))
+        .args(["-C", "port", "-D", "/dev/null", &format!("--config-file={INPUT}")])
+        // The parameters must not change or hide the answer.
+        .args(["--log_destination=stderr", "--log_min_messages=warning", "--log_error_verbosity=default"])
+        .args(["--log_line_prefix=", "--lc_messages=C"])
+        // After sudo, the server may be unable to enter the working directory.
+        .in_dir("/");
+    program.input(lines).in_c_locale().run(TIMEOUT).await
+}
+
+/// Returns true if the installed server takes this value.
+pub async fn accepts(paths: &Paths, name: &str, value: &str) -> bool {
+    let parameters = BTreeMap::from([(name.to_owned(), value.to_owned())]);
+    read_alone(paths, &parameters).await.is_ok_and(|answer| answer.code == Some(0))
 }
 
 /// A parameter that needs a restart: its current and its new value.

@@ -1,11 +1,12 @@
 //! Measures the host for which a configuration is written.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::Context as _;
 use matriarch_config::HostSize;
-use matriarch_postgres::Paths;
+use matriarch_postgres::{Paths, parameters};
+
+use super::new_files::FileOwner;
 
 /// The variable that asks for the settings of a smaller host.
 const MEMORY: &str = "MATRIARCH_MEMORY";
@@ -47,23 +48,15 @@ pub(super) fn measure(
     let volume = data_dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
     let volume = volume.with_context(|| format!("the disk of {} is not known", data_dir.display()))?;
     let bin_dir = std::env::var_os("PATRONI_POSTGRESQL_BIN_DIR").map(PathBuf::from).or(bin_dir);
-    let programs = Paths { bin_dir, ..Paths::new(data_dir) }.program_dir();
+    let paths = Paths { bin_dir, ..Paths::new(data_dir) };
     let has_library =
         |dir: PathBuf| LIBRARY_DIRS.iter().any(|lib| dir.join(lib).join("pg_stat_statements.so").is_file());
     Ok(HostSize {
         memory,
         cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         disk: volume.f_blocks.saturating_mul(volume.f_frsize) / sharing.max(1),
-        has_lz4: programs.as_deref().is_some_and(has_lz4),
-        has_statement_statistics: programs.is_some_and(has_library),
+        has_lz4: FileOwner::default()
+            .run(async || Ok(parameters::accepts(&paths, "wal_compression", "lz4").await))?,
+        has_statement_statistics: paths.program_dir().is_some_and(has_library),
     })
-}
-
-/// The server checks its arguments first, and ends with 2 only when it then misses the directory.
-fn has_lz4(programs: &Path) -> bool {
-    let arguments = ["-C", "port", "-D", "/dev/null/none", "-c", "wal_compression=lz4"];
-    Command::new(programs.join("postgres"))
-        .args(arguments)
-        .output()
-        .is_ok_and(|ended| ended.status.code() == Some(2))
 }

@@ -53,19 +53,7 @@ pub async fn run(args: &JoinArgs) -> anyhow::Result<i32> {
         is_local(host),
         "the token was for {name} at {host}, which is not an address of this host: run matriarchctl member add again"
     );
-    // Another cluster of this host may use the usual folder.
-    let passwords = Some(dir.join(PASSWORDS))
-        .filter(|dir| !dir.exists())
-        .unwrap_or_else(|| file.with_extension(PASSWORDS));
-    let (data_dir, own_dir) = directories(Some(&file), name);
-    let size = super::host_size::measure(&data_dir, invitation.bin_dir(), None, 1)?;
-    let (text, secrets) = invitation.files(&passwords, &data_dir, own_dir.as_deref(), &size);
-    own_dir.iter().chain([&passwords]).try_for_each(|dir| owner.make_dir(dir))?;
-    secrets.iter().try_for_each(|(file, password)| owner.replace(file, password.reveal()))?;
-    if let Some(authority) = &invitation.authority {
-        owner.replace_authority(&passwords.join(AUTHORITY_FILE), &Authority::read(authority)?)?;
-    }
-    owner.make(&file, &text).with_context(|| format!("{} was not written", file.display()))?;
+    owner.run(async || write_files(&invitation, (dir, &file), &owner))?;
     eprintln!("{} was written for {name}", file.display());
 
     let unit = super::service_of(&file);
@@ -76,12 +64,33 @@ pub async fn run(args: &JoinArgs) -> anyhow::Result<i32> {
     owner.run(async || check_host(&file).await).map_err(|error| anyhow!("{error:#}; then run: {start}"))?;
     match unit.filter(|_| rustix::process::geteuid().is_root()) {
         Some(unit) => {
-            Program::new("systemctl").args(["enable", "--now", "--no-block", &unit]).succeed(TIMEOUT).await?;
+            Program::systemctl().args(["enable", "--now", "--no-block", &unit]).succeed(TIMEOUT).await?;
             eprintln!("{name} is starting, and will copy the data: matriarchctl list shows the progress");
         }
         None => eprintln!("next: {start}"),
     }
     Ok(0)
+}
+
+/// Writes the configuration `file`, and the passwords beside it in `dir`.
+fn write_files(
+    invitation: &Invitation,
+    (dir, file): (&Path, &Path),
+    owner: &FileOwner,
+) -> anyhow::Result<()> {
+    // Another cluster of this host may use the usual folder.
+    let passwords = Some(dir.join(PASSWORDS))
+        .filter(|dir| !dir.exists())
+        .unwrap_or_else(|| file.with_extension(PASSWORDS));
+    let (data_dir, own_dir) = directories(Some(file), &invitation.name);
+    let size = super::host_size::measure(&data_dir, invitation.bin_dir(), None, 1)?;
+    let (text, secrets) = invitation.files(&passwords, &data_dir, own_dir.as_deref(), &size);
+    own_dir.iter().chain([&passwords]).try_for_each(|dir| owner.make_dir(dir))?;
+    secrets.iter().try_for_each(|(file, password)| owner.replace(file, password.reveal()))?;
+    if let Some(authority) = &invitation.authority {
+        owner.replace_authority(&passwords.join(AUTHORITY_FILE), &Authority::read(authority)?)?;
+    }
+    owner.make(file, &text).with_context(|| format!("{} was not written", file.display()))
 }
 
 async fn fetch(args: &JoinArgs) -> anyhow::Result<Invitation> {

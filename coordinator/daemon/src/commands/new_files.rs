@@ -56,8 +56,8 @@ impl FileOwner {
         Ok(Self { ids: is_root.then(|| (found.uid(), found.gid())) })
     }
 
-    /// Runs `work` in a thread that has only the rights of the owner. A configuration names programs, and its owner
-    /// must not become root through them.
+    /// Runs `work` in a thread that has only the rights of the owner. Its programs then see what the daemon's will see.
+    /// Those of root run as `nobody`.
     pub(super) fn run<T: Send>(
         &self,
         work: impl AsyncFnOnce() -> anyhow::Result<T> + Send,

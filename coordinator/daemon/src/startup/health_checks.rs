@@ -50,7 +50,7 @@ pub async fn leave_health_checks(port: OwnedFd, status: &NodeStatus, config: Opt
     let Some(lease) = status.lease.filter(|_| is_primary && !status.settings.pause) else { return };
     let started = async {
         // Run this version, because an upgrade has replaced the program's file.
-        let mut command = tokio::process::Command::new("/proc/self/exe");
+        let mut command = tokio::process::Command::from(matriarch_os::root::command("/proc/self/exe"));
         command.arg0("matriarch").args(["health-checks", &lease.until.0.to_string()]).args(config);
         let mut child = command.stdin(port).stdout(Stdio::piped()).process_group(0).spawn()?;
         // Wait for it, because systemd removes the credentials of the service when this daemon ends.

@@ -142,7 +142,7 @@ pub fn run_as_pg_ctl() -> Option<io::Error> {
     let real =
         confinement::forbid_connections().and_then(|()| fs::read_link(link.with_file_name(REAL_PG_CTL)));
     Some(match real {
-        Ok(real) => std::process::Command::new(real).args(arguments).exec(),
+        Ok(real) => matriarch_os::root::command(real).args(arguments).exec(),
         Err(error) => error,
     })
 }

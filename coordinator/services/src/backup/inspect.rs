@@ -159,7 +159,7 @@ async fn run_client(
 ) -> anyhow::Result<i32> {
     let psql = server.paths.program("psql").into_os_string();
     let (program, arguments) = command.split_first().unwrap_or((&psql, &[]));
-    let mut client = tokio::process::Command::new(program);
+    let mut client = tokio::process::Command::from(matriarch_os::root::command(program));
     client
         .args(arguments)
         .env_remove("PGHOSTADDR")

@@ -64,8 +64,9 @@ async fn add(access: &ClusterAccess, new: NewMember) -> anyhow::Result<()> {
     let JoinToken { token, notes } =
         access.send(leader, &INVITE, &new, TIMEOUT).await?.unless_refused()?.document()?;
     let url = matriarch_dcs::url::origin(select::api_url(leader)?);
-    let (command, minutes) =
-        (format!("sudo matriarch join {url} {token}"), invitations::LIFETIME.as_secs() / 60);
+    // Both words come from the leader, and go into a shell of another host.
+    let words = [&url, &token].map(|word| matriarch_config::quoting::shell_word(word)).join(" ");
+    let (command, minutes) = (format!("sudo matriarch join {words}"), invitations::LIFETIME.as_secs() / 60);
     note(format!(
         "Install Postgres and matriarch on {}, and run this there. It works once, within {minutes} minutes:",
         new.address

@@ -335,12 +335,8 @@ impl ServiceLimits {
     /// Asks systemd. The result is empty if the package has no unit for this file.
     async fn read(file: Option<&Path>) -> Self {
         let Some(unit) = file.and_then(super::service_of) else { return Self::default() };
-        let show = Program::new("systemctl").args([
-            "show",
-            "-p",
-            "LimitMEMLOCK,LimitRTPRIO,AmbientCapabilities",
-            &unit,
-        ]);
+        let show =
+            Program::systemctl().args(["show", "-p", "LimitMEMLOCK,LimitRTPRIO,AmbientCapabilities", &unit]);
         Self(show.succeed(Duration::from_secs(5)).await.map(|shown| shown.text()).unwrap_or_default())
     }
 

@@ -41,7 +41,7 @@
       register: matriarch_invitation
       no_log: true
     - name: Join
-      ansible.builtin.command: "{{ matriarch_invitation.stdout | regex_replace('^sudo ', '') }}"
+      ansible.builtin.command: matriarch join {{ matriarch_invitation.stdout.split()[3:5] | join(' ') }}
       no_log: true
   rescue:
     - name: Show the cause without the token
