@@ -208,12 +208,24 @@ pub fn shell(paths: &Paths, command: &str, segment: &str, path: &str) -> Program
     }
     // In its asynchronous mode, pgBackRest handles only the files that Postgres has asked for.
     let program = Program::new("/bin/sh").env("PGBACKREST_ARCHIVE_ASYNC", "n");
-    program.args(["-c".to_owned(), text]).in_dir(&paths.data_dir)
+    program.shell_text(&text).in_dir(&paths.data_dir)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_command_is_not_an_argument_of_its_shell() {
+        let command = "KEY=Key-7; cat /proc/$$/cmdline; env; echo \"%f's ${#KEY}\"; exit 3";
+        let ended = shell(&Paths::new("/"), command, "segment", "").run(COMMAND_TIMEOUT).await.unwrap();
+        let text = ended.text();
+        assert!(
+            text.starts_with("/bin/sh") && text.ends_with("segment's 5\n") && !text.contains("Key-7"),
+            "{text}"
+        );
+        assert_eq!(ended.code, Some(3));
+    }
 
     #[tokio::test]
     async fn the_oldest_missing_segment_comes_first() {

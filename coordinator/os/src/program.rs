@@ -3,7 +3,7 @@
 //! Each program gets a deadline, its own process group, a clean environment and limited output. The
 //! group is killed at the deadline, on cancellation, and when the program ends. If the daemon dies, the kernel kills
 //! only the program, so its child processes may run on for a while.
-//! No shell is used. Secrets are passed in the environment or in files, never as arguments.
+//! Only the operator's own text gets a shell. Secrets are passed in the environment or in files, never as arguments.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use matriarch_config::private_text;
+use matriarch_config::{Secret, private_text};
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::thread::{CapabilitySet, configure_capability_in_ambient_set};
 use tokio::process::Child;
@@ -147,6 +147,8 @@ pub struct Program {
     is_systemctl: bool,
     prints_messages: bool,
     input: Option<Vec<u8>>,
+    /// A variable, and the content of the file that it names.
+    secret_file: Option<(&'static str, Secret)>,
     /// What it may reach. `None` allows all.
     sandbox: Option<Sandbox>,
     /// Directories, each with the place at which the program sees it.
@@ -171,6 +173,7 @@ impl Program {
             is_systemctl: false,
             prints_messages: false,
             input: None,
+            secret_file: None,
             sandbox: None,
             mounts: Vec::new(),
         }
@@ -202,6 +205,17 @@ impl Program {
     /// Sets one environment variable.
     pub fn env(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
         self.env.insert(name.into(), value.into());
+        self
+    }
+
+    /// Lets this program, a shell, run the text. The text may hold keys, so it is not an argument.
+    pub fn shell_text(self, text: &str) -> Self {
+        self.args(["-c", "eval \"unset MATRIARCH_TEXT; $MATRIARCH_TEXT\""]).env("MATRIARCH_TEXT", text)
+    }
+
+    /// Lets `variable` name a private file with this text, during [`Program::run`].
+    pub fn secret_file(mut self, variable: &'static str, text: Secret) -> Self {
+        self.secret_file = Some((variable, text));
         self
     }
 
@@ -285,6 +299,7 @@ impl Program {
         let mut command = self.restricted()?;
         command.process_group(0);
         end_with_parent(&mut command);
+        let _secret_file = self.write_secret_file(&mut command).map_err(start_error)?;
         let input =
             self.input.as_deref().map_or_else(|| Ok(Stdio::null()), input_file).map_err(start_error)?;
         command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -337,6 +352,15 @@ impl Program {
             return Err(CommandError::TooMuchOutput { program });
         }
         finish(&mut child, out, err).await.map_err(start_error)
+    }
+
+    /// Returns the file of [`Program::secret_file`]. It is removed when that is dropped.
+    fn write_secret_file(&self, command: &mut Command) -> std::io::Result<Option<tempfile::NamedTempFile>> {
+        let Some((variable, text)) = &self.secret_file else { return Ok(None) };
+        let mut file = tempfile::NamedTempFile::with_prefix("matriarch-")?;
+        file.write_all(text.reveal().as_bytes())?;
+        command.env(variable, file.path());
+        Ok(Some(file))
     }
 
     /// Starts the program in its own session, so that it survives the daemon. Its output is

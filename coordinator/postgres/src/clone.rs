@@ -77,7 +77,9 @@ pub async fn clone(
     let info = Conninfo::to(&options.source, written.then_some(paths.pgpass.as_path()))
         .with("application_name", APPLICATION_NAME)
         .with_long_timeouts();
-    let mut program = Program::new(paths.program("pg_basebackup"))
+    let mut program = options
+        .source
+        .unlock_key(Program::new(paths.program("pg_basebackup")))
         .arg("--pgdata")
         .arg(directory)
         // One sync of the file system follows below.

@@ -113,7 +113,8 @@ const RAISED: [&str; 5] = [
     "max_wal_senders",
 ];
 
-/// Parameters that are also set on the command line, so that `ALTER SYSTEM` cannot change them.
+/// Parameters that are also set on the command line, so that `ALTER SYSTEM` cannot change them. Every user of the host
+/// can read them there, so none may be able to hold a key.
 const COMMAND_LINE: [&str; 13] = [
     "listen_addresses",
     "port",
@@ -181,7 +182,7 @@ pub fn recovery_settings(
         .collect();
     settings.extend(empty_recovery_targets());
     if let Some((conninfo, slot)) = upstream {
-        settings.insert("primary_conninfo".into(), conninfo.text(version));
+        settings.insert("primary_conninfo".into(), conninfo.text_with_secrets(version));
         if let Some(slot) = slot {
             settings.insert("primary_slot_name".into(), slot.to_owned());
         }

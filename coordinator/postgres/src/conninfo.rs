@@ -154,6 +154,14 @@ impl ConnectTarget {
             None => program,
         }
     }
+
+    /// Gives a client program the password of the login's TLS key. libpq has no variable for it, so it is in a service
+    /// file.
+    pub fn unlock_key(&self, program: Program) -> Program {
+        let Some(password) = self.login.options.get("sslpassword") else { return program };
+        let service = Secret::new(format!("[matriarch]\nsslpassword={password}\n"));
+        program.env("PGSERVICE", "matriarch").secret_file("PGSERVICEFILE", service)
+    }
 }
 
 /// The keywords that name a server and its proof, with their environment variables.
@@ -286,8 +294,15 @@ impl Conninfo {
     }
 
     /// Returns the string with the keywords that this Postgres version supports
-    /// (`server_version_num`).
+    /// (`server_version_num`). It may be an argument, so it lacks the secrets: see [`ConnectTarget::unlock_key`].
     pub fn text(&self, version: u32) -> String {
+        let mut public = self.clone();
+        public.0.retain(|keyword, _| !matches!(keyword.as_str(), "password" | "sslpassword"));
+        public.text_with_secrets(version)
+    }
+
+    /// Returns the whole string, for a private file.
+    pub(crate) fn text_with_secrets(&self, version: u32) -> String {
         let known = KEYWORDS.iter().filter(|(_, since)| version >= *since);
         let words = known.filter_map(|(keyword, _)| {
             let value = self.0.get(*keyword).filter(|value| !value.is_empty())?;

@@ -73,7 +73,9 @@ async fn operators_libraries(
     paths: &Paths,
     command_line: &BTreeMap<String, String>,
 ) -> anyhow::Result<String> {
-    let answer = start_check::ask_for_libraries(paths, command_line).await?.into_success("postgres -C")?;
+    let answer = start_check::ask_for_libraries(paths, command_line).await?;
+    // This text becomes an argument, and the server's own quotes the value. The start logs that.
+    anyhow::ensure!(answer.code == Some(0), "Postgres could not read its configuration");
     let list = String::from_utf8(answer.stdout).with_context(|| format!("{LIST} is not UTF-8"))?;
     Ok(list.trim_end_matches('\n').to_owned())
 }

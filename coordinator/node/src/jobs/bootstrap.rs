@@ -133,7 +133,7 @@ async fn post_bootstrap(context: &JobContext, command: &str) -> anyhow::Result<(
     if let Some(passfile) = passfile {
         program = program.env("PGPASSFILE", passfile);
     }
-    program
+    target.unlock_key(program)
         .arg(dsn)
         .env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0")
         .succeed(operator_command::POST_BOOTSTRAP_TIMEOUT)
@@ -358,8 +358,9 @@ pub async fn clone(
         CloneSource::Remote(remote) => remote.host.clone().map(|hosts| (hosts, remote.port)),
         CloneSource::Nothing => None,
     };
-    let (connstring, passfile) = match address {
-        Some((host, port)) => login(context, &host, port).await?,
+    let source = address.map(|(host, port)| settings.source(&host, port));
+    let (connstring, passfile) = match &source {
+        Some(source) => login(context, source).await?,
         None => (String::new(), None),
     };
     let standard_args = [
@@ -376,6 +377,9 @@ pub async fn clone(
                 .args(standard_args.iter().filter(|_| !method.no_params));
         if let Some(passfile) = passfile {
             program = program.env("PGPASSFILE", passfile);
+        }
+        if let Some(source) = &source {
+            program = source.unlock_key(program);
         }
         program.succeed(operator_command::POST_BOOTSTRAP_TIMEOUT).await?;
         let found = finish_directory(context).await?;
@@ -415,14 +419,13 @@ pub async fn clone(
 }
 
 /// Returns the connection string for the command, and the password file if it needs one.
-async fn login(context: &JobContext, host: &str, port: u16) -> anyhow::Result<(String, Option<PathBuf>)> {
+async fn login(context: &JobContext, source: &ConnectTarget) -> anyhow::Result<(String, Option<PathBuf>)> {
     let settings = &context.settings;
-    let source = settings.source(host, port);
     let pgpass = settings.paths.pgpass.clone();
     let login = source.clone();
     let written = run_blocking(move || conninfo::write_pgpass(&pgpass, &[&login])).await?;
     let passfile = written.then(|| settings.paths.pgpass.clone());
-    Ok((conninfo::Conninfo::to(&source, passfile.as_deref()).text(settings.version), passfile))
+    Ok((conninfo::Conninfo::to(source, passfile.as_deref()).text(settings.version), passfile))
 }
 
 /// Checks that the data directory is empty, and marks it as unfinished.

@@ -430,7 +430,9 @@ pub async fn run_pg_rewind(
     };
     let recovery_wal = keep_recovery_wal(paths, saved_wal, options).await?;
     set_mark(paths, &mark).await?;
-    let mut program = Program::new(paths.program("pg_rewind"))
+    let mut program = options
+        .source
+        .unlock_key(Program::new(paths.program("pg_rewind")))
         .arg("-D")
         .arg(&paths.data_dir)
         .arg("--source-server")

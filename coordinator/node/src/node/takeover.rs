@@ -347,7 +347,7 @@ async fn refused_replication(settings: &Settings) -> Option<String> {
         .arg(format!("--slot={NO_SLOT}"))
         .arg(format!("--dbname={info}"))
         .in_c_locale();
-    let output = target.log_in(program).run(LOGIN_TIMEOUT).await.ok()?.errors();
+    let output = target.log_in(target.unlock_key(program)).run(LOGIN_TIMEOUT).await.ok()?.errors();
     let why = refusal(&output)?;
     Some(wrong_password("replication", &target.login().user, why))
 }

@@ -1,6 +1,7 @@
 //! Tests with real Postgres. Each test has its own directory and sockets, and runs as an ordinary
 //! user.
 
+mod arguments;
 mod catch_up;
 mod data_dir_removal;
 mod directories;

@@ -117,7 +117,8 @@ fn client(paths: &Paths, name: &str, option: &str, (server, version): (&ConnectT
         .with_long_timeouts()
         .with("options", &query::options(0, true))
         .text(version);
-    server.log_in(Program::new(paths.program(name))).args(["--no-password", option, &conninfo]).in_c_locale()
+    let program = server.unlock_key(Program::new(paths.program(name)));
+    server.log_in(program).args(["--no-password", option, &conninfo]).in_c_locale()
 }
 
 /// Rebuilds the stale indexes, and names them. Clients may write as soon as the unique ones are done.

@@ -59,7 +59,7 @@ impl CommandTool {
     }
 
     fn shell(&self, line: &str, priority: CpuPriority) -> Program {
-        let program = priority.program("/bin/sh").arg("-c").arg(format!("{}{line}", self.prefix));
+        let program = priority.program("/bin/sh").shell_text(&format!("{}{line}", self.prefix));
         self.server
             .log_in(program)
             .env("PGDATABASE", &self.server.database)

@@ -218,7 +218,7 @@ impl Dumper<'_> {
         let encoding = if is_plain { own.as_str() } else { "UTF8" };
         // The owner of a database can give it a role, timeouts and a client encoding.
         let program = server
-            .log_in(program)
+            .log_in(server.unlock_key(program))
             .env("PGOPTIONS", query::options(0, true))
             .env("PGCLIENTENCODING", encoding);
         let program =
