@@ -40,6 +40,7 @@ pub mod query;
 pub mod recycled_wal;
 pub mod replication;
 pub mod roles;
+pub mod scheduled_jobs;
 pub mod slots;
 pub mod small_files;
 mod socket_lock;

@@ -35,9 +35,6 @@ const OWNED_IN_PATRONI: [&str; 7] = [
 /// The sections with parameters of Postgres.
 const PARAMETERS: [&str; 4] =
     ["parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader"];
-/// The libraries that run scheduled jobs, each with the parameter that limits their number.
-const SCHEDULERS: [(&str, &str); 2] =
-    [("pg_cron", "cron.max_running_jobs"), ("timescaledb", "timescaledb.max_background_workers")];
 
 /// Removes the settings that belong to the original cluster, and returns their names.
 pub fn make_copy(dcs: &mut Value) -> Vec<String> {
@@ -54,11 +51,11 @@ pub fn make_copy(dcs: &mut Value) -> Vec<String> {
     // The restored `postgresql.base.conf` may have an `archive_command` too.
     matriarch_config::patch::merge(dcs, &json!({"postgresql": {"parameters": {"archive_mode": "off"}}}));
     let libraries = dcs.pointer("/postgresql/parameters/shared_preload_libraries").map(Value::to_string);
-    for (library, name) in SCHEDULERS {
-        if libraries.as_ref().is_some_and(|libraries| libraries.contains(library)) {
-            matriarch_config::patch::merge(dcs, &json!({"postgresql": {"parameters": {name: 0}}}));
-            removed.push(format!("the jobs of {library}"));
-        }
+    // The jobs of pg_cron are turned off in the data: see `scheduled_jobs`.
+    if libraries.is_some_and(|libraries| libraries.contains("timescaledb")) {
+        let parameters = json!({"timescaledb.max_background_workers": 0});
+        matriarch_config::patch::merge(dcs, &json!({"postgresql": {"parameters": parameters}}));
+        removed.push("the jobs of timescaledb".to_owned());
     }
     removed
 }
@@ -149,13 +146,12 @@ mod tests {
             "matriarch": {"event_webhook": "https://alerts", "min_copies": 2},
             "postgresql": {
                 "callbacks": {"on_start": "move-address"},
-                "parameters": {"shared_preload_libraries": "pg_cron"},
+                "parameters": {"shared_preload_libraries": "timescaledb"},
                 "parameters_primary": {"archive_command": "push %p"},
             },
         });
         assert_eq!(make_copy(&mut dcs).len(), 6);
-        let parameters =
-            json!({"shared_preload_libraries": "pg_cron", "archive_mode": "off", "cron.max_running_jobs": 0});
+        let parameters = json!({"shared_preload_libraries": "timescaledb", "archive_mode": "off", "timescaledb.max_background_workers": 0});
         let postgresql = json!({"parameters": parameters, "parameters_primary": {}});
         assert_eq!(dcs, json!({"ttl": 10, "matriarch": {"min_copies": 2}, "postgresql": postgresql}));
     }

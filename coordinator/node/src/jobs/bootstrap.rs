@@ -10,6 +10,7 @@ use matriarch_config::{BootstrapMethod, CustomMethod};
 use matriarch_core::RemovalReason;
 use matriarch_data_dir as data_dir;
 use matriarch_dcs::{Epoch, Initialize};
+use matriarch_member::settings::owned;
 use matriarch_member::{archive_commands, removal, restores};
 use matriarch_os::operator_command;
 use matriarch_postgres::progress::{ClonePhase, CloneProgress};
@@ -18,7 +19,7 @@ use matriarch_postgres::start_stop::wait_ready;
 use matriarch_postgres::unfinished::{UnfinishedMark, UnfinishedWork};
 use matriarch_postgres::{
     ConnectTarget, Postmaster, conf, conninfo, controldata, files, foreign_servers, initdb, last_commit,
-    parameters, paths, run_blocking, waldump,
+    parameters, paths, run_blocking, scheduled_jobs, waldump,
 };
 
 use crate::jobs::initdb_clone::CloneSource;
@@ -48,7 +49,8 @@ pub async fn start_in_place(context: &JobContext, epoch: Epoch, closed: bool) ->
     // Continue a bootstrap from a backup that was interrupted.
     let (restored, is_unfinished) =
         (paths.recovery_signal().exists(), UnfinishedWork::Bootstrap.read(paths)?.is_some());
-    if restored {
+    // A copy may have ended its recovery, and not yet been cut off from the original.
+    if restored || (is_unfinished && owned::is_copy(&context.settings.cluster.document)) {
         recover(context, epoch).await?;
     } else if let Ok(control) = controldata::read(paths).await
         && control.state == controldata::DbState::InProduction
@@ -133,7 +135,8 @@ async fn post_bootstrap(context: &JobContext, command: &str) -> anyhow::Result<(
     if let Some(passfile) = passfile {
         program = program.env("PGPASSFILE", passfile);
     }
-    target.unlock_key(program)
+    target
+        .unlock_key(program)
         .arg(dsn)
         .env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0")
         .succeed(operator_command::POST_BOOTSTRAP_TIMEOUT)
@@ -172,6 +175,7 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
     let pauses = has_signal && pauses_at(&recovery_target(context).await);
     let is_up_to_time = UnfinishedWork::Bootstrap.read(&settings.paths)?.is_some()
         && matches!(&settings.node.bootstrap.method, BootstrapMethod::Custom(method) if method.stop_at_end_of_archive);
+    let is_copy = owned::is_copy(&settings.cluster.document);
     let (mut may_end_early, mut without_target) = (is_up_to_time, None);
     loop {
         let mut wanted = wanted.clone();
@@ -185,6 +189,8 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             ("recovery_min_apply_delay".to_owned(), "0".to_owned()),
         ];
         overrides.extend(without_target.clone());
+        // A scheduler would begin at the end of the recovery. A readable standby needs the workers of its primary.
+        overrides.extend((is_copy && !pauses).then(|| ("max_worker_processes".to_owned(), "0".to_owned())));
         let mut sockets = ".".to_owned();
         if pauses {
             // A readable standby needs settings at least as large as the old primary's. Replace
@@ -232,17 +238,13 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             if is_up_to_time && without_target.is_none() {
                 refuse_dropped_database(context, &target).await?;
             }
-            if has_signal {
+            if has_signal || is_copy {
                 let timeouts =
                     SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() };
                 restores::disable_subscriptions(&PostgresSession::open(&target, timeouts).await?).await?;
             }
-            if matriarch_member::settings::owned::is_copy(&settings.cluster.document) {
-                for (database, [undo]) in foreign_servers::disable(&target).await? {
-                    tracing::warn!(
-                        "this copy does not use the foreign servers in {database}: to allow it, run {undo}"
-                    );
-                }
+            if is_copy {
+                cut_off_from_original(&target).await?;
             }
         }
         start_stop::stop_restored(context, &postmaster).await?;
@@ -250,6 +252,17 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             return Ok(run_blocking(move || files::remove(&hba).map(drop)).await?);
         }
     }
+}
+
+/// Turns off the foreign servers and the scheduled jobs in the data of a copy.
+async fn cut_off_from_original(copy: &ConnectTarget) -> anyhow::Result<()> {
+    for (database, [undo]) in foreign_servers::disable(copy).await? {
+        tracing::warn!("this copy does not use the foreign servers in {database}: to allow it, run {undo}");
+    }
+    for (database, [undo]) in scheduled_jobs::disable(copy).await? {
+        tracing::warn!("this copy does not run a job of pg_cron in {database}: to allow it, run {undo}");
+    }
+    Ok(())
 }
 
 /// Fails if the recovery has run into a `DROP DATABASE` after its target time.

@@ -13,6 +13,7 @@ mod packages;
 mod preload;
 mod quoting;
 mod rejoin;
+mod scheduled_jobs;
 mod status;
 
 use std::collections::BTreeMap;
