@@ -372,4 +372,37 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     assert!(shell(&dumps, &format!("{pg_restore} {file}")).contains("\nlast\n"));
     let mistyped = ["restore", "--to", &before, "--table", "größe", "--database", "latim"];
     refused(&cluster, &mistyped, "there was no database latim").await;
+    printed_commands_load_all_or_nothing(&cluster, leader).await;
+}
+
+/// The rows of a partition were changed by mistake. They come back only after it is dropped.
+async fn printed_commands_load_all_or_nothing(cluster: &Cluster, leader: &ClusterNode) {
+    let schema = "create table ledger (id int primary key) partition by list (id);
+        create table \"Ledger's\" partition of ledger default; create index on \"Ledger's\" (abs(id));
+        insert into ledger values (1), (2); create table of_plpgsql (); alter extension plpgsql add table of_plpgsql";
+    leader.sql(schema).await.unwrap();
+    let before = moment(leader).await;
+    leader.sql("update ledger set id = id + 10").await.unwrap();
+    let (programs, server) = (cluster.tools.postgres.display(), leader.postgres);
+    let login = format!(
+        "PGHOST={} PGPORT={} PGUSER=postgres PGPASSWORD={SUPERUSER_PASSWORD}",
+        server.ip(),
+        server.port()
+    );
+    let load = async |printed: &str| {
+        let line = printed.lines().find(|line| line.contains("pg_restore")).unwrap();
+        let line = line.replace("DATABASE", "postgres").replace("TABLE", "ledger");
+        let status =
+            shell(cluster.dir(), &format!("export PATH={programs}:$PATH {login}; set +e; {line}; echo $?"));
+        let found = "select concat_ws(' ', sum(id), (select count(*) from pg_indexes where tablename ~* '^ledger')) from ledger";
+        format!("{status}: {}", leader.cell(found).await.unwrap())
+    };
+    let partition = done(cluster, &["restore", "--to", &before, "--table", "\"Ledger's\""]).await;
+    refused(cluster, &["restore", "--to", &before, "--table", "of_plpgsql"], "belongs to an extension").await;
+    let copy = done(cluster, &["restore", "--to", &before]).await;
+    assert_eq!([load(&partition).await, load(&copy).await], ["1: 23 3", "1: 23 3"]);
+    leader.sql("drop table \"Ledger's\"").await.unwrap();
+    assert_eq!(load(&partition).await, "0: 3 3");
+    leader.sql("drop table ledger").await.unwrap();
+    assert_eq!(load(&copy).await, "0: 3 3");
 }

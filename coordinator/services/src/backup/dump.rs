@@ -91,6 +91,16 @@ fn expire(parent: &Path, newest: &Path, retention: Duration) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns a statement that hides indexes of these tables from `pg_dump`: those of a parent that is not dumped. A
+/// partition gets them when it is attached, so loading them again would fail.
+fn hide_inherited_indexes(oids: &str) -> String {
+    format!(
+        "UPDATE pg_index AS own SET indisready = false, indisvalid = false FROM pg_index AS root \
+         WHERE root.indexrelid = pg_partition_root(own.indexrelid) \
+         AND own.indrelid = ANY ('{{{oids}}}') AND root.indrelid <> ALL ('{{{oids}}}')"
+    )
+}
+
 /// Runs the programs that dump.
 pub(super) struct Dumper<'a> {
     pub settings: &'a Settings,
@@ -127,7 +137,7 @@ impl Dumper<'_> {
     }
 
     /// Dumps a table with its partitions into `folder`, and returns the file. Without a database, exactly one must
-    /// have the table.
+    /// have the table. This changes the server, which must be a copy that is removed afterwards.
     pub(super) async fn table(
         &self,
         server: &ConnectTarget,
@@ -139,8 +149,9 @@ impl Dumper<'_> {
             "WITH RECURSIVE tree (oid, depth) AS ( \
              SELECT to_regclass(CASE cardinality(parse_ident({0})) WHEN 1 THEN 'public.' ELSE '' END || {0})::oid, 0 \
              UNION SELECT inhrelid, depth + 1 FROM pg_inherits, tree WHERE inhparent = tree.oid) \
-             SELECT quote_ident(nspname) || '.' || quote_ident(relname), relpersistence \
-             FROM tree JOIN pg_class USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace ORDER BY depth",
+             SELECT quote_ident(nspname) || '.' || quote_ident(relname), relpersistence, tree.oid, \
+             EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, tree.oid, 'e')) \
+             FROM tree JOIN pg_class AS c USING (oid) JOIN pg_namespace AS n ON n.oid = relnamespace ORDER BY depth",
             quoting::literal(table)
         );
         let (mut found, mut names) = (Vec::new(), databases(server).await?);
@@ -161,14 +172,22 @@ impl Dumper<'_> {
         let Some((target, rows)) = found.pop() else {
             bail!("there was no table {table} at that time: check its schema, its database and the time");
         };
-        let mut tables = Vec::new();
+        let (mut tables, mut oids) = (Vec::new(), Vec::new());
         for row in rows {
-            let [Some(name), Some(persistence)] = row.as_slice() else { continue };
+            let [Some(name), Some(persistence), Some(oid), Some(of_extension)] = row.as_slice() else {
+                continue;
+            };
             ensure!(
                 persistence != "u",
                 "{name} is unlogged, so no backup has its rows: take them from a logical dump"
             );
+            ensure!(
+                of_extension != "t",
+                "{name} belongs to an extension, so its dump would only append rows: restore without --table, and \
+                 copy the rows that you need"
+            );
             tables.push(name.clone());
+            oids.push(oid.clone());
         }
         // The name of the file says which table SQL has understood.
         let (first, now) = (tables.first().map_or(table, String::as_str), jiff::Timestamp::now());
@@ -182,6 +201,7 @@ impl Dumper<'_> {
         for name in prepared.into_iter().flatten().flatten() {
             session.simple(&format!("ROLLBACK PREPARED {}", quoting::literal(&name))).await?;
         }
+        session.simple(&hide_inherited_indexes(&oids.join(","))).await?;
         run_blocking(move || private_directory(&folder)).await?;
         self.checked(&target, options, &file).await.map(|()| file)
     }

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use matriarch_api::backups::RestoredCopy;
 use matriarch_api::command::operation::OperationRequest;
 use matriarch_api::user_time::{self, utc};
+use matriarch_config::quoting::shell_word;
 use matriarch_dcs::{Moment, Restore, RestoreSource, Work};
 use serde_json::json;
 
@@ -17,6 +18,11 @@ use crate::commands::backup::{self, POLL_INTERVAL, PercentReport, WORK_TIMEOUT};
 use crate::commands::operation;
 use crate::output::prompt::{confirm, note, say};
 use crate::output::report;
+
+/// Loads a dump. Without the transaction, `pg_restore` goes on after an error, and appends to a table that exists.
+const LOAD: &str = "pg_restore --single-transaction -d DATABASE";
+const IF_IT_EXISTS: &str =
+    "If the table exists, loading changes nothing: first drop it, or move it to another schema.";
 
 /// `restore`.
 ///
@@ -150,20 +156,23 @@ async fn make_copy(
         Ok(copy) => copy,
         Err(file) => {
             say("Views and other tables' foreign keys are not dumped. A restore without --table has them.")?;
+            say(IF_IT_EXISTS)?;
             say(format!(
                 "The table is in {file} on {}, and the copy is removed. Load it as the system user of Postgres:",
                 leader.name
             ))?;
-            return report::result(|| json!({"file": file}), format!("  pg_restore -d DATABASE {file}"));
+            return report::result(|| json!({"file": file}), format!("  {LOAD} {}", shell_word(&file)));
         }
     };
     report::note_result(|| json!(copy));
     let (refusal, socket) = (copy.why_not_acceptable(), copy.socket.unwrap_or_default());
     say(format!("Restored the backup {} along timeline {}.", copy.backup, copy.timeline))?;
     say(format!("The copy can be read on {}, as the system user of Postgres:", leader.name))?;
-    say(format!("  psql -h {socket} -p 5432 -U {}", copy.user))?;
-    say("To fetch one table:")?;
-    say(format!("  pg_dump -h {socket} -p 5432 -U {} -t TABLE DATABASE | psql DATABASE", copy.user))?;
+    let login = format!("-h {} -p 5432 -U {}", shell_word(&socket), shell_word(&copy.user));
+    say(format!("  psql {login}"))?;
+    say("To fetch one table with its partitions:")?;
+    say(format!("  {}", fetch_command(&login)))?;
+    say(IF_IT_EXISTS)?;
     if let Some(reached) = copy.reached {
         say(format!(
             "Its last commit is from {reached}. To change that: matriarchctl restore --back 1min, or --forward"
@@ -174,6 +183,13 @@ async fn make_copy(
         Some(why) => say(format!("Note: {why}.")),
         None => say("To replace the cluster's data with it: matriarchctl restore --accept"),
     }
+}
+
+/// Returns the command that loads a table from the copy. `-t` takes no partitions, so a query names them.
+fn fetch_command(login: &str) -> String {
+    let query = "select pg_catalog.concat('-t', relid) from pg_catalog.pg_partition_tree(:'t')";
+    let partitions = format!("$(echo \"{query}\" | psql -XAt {login} -v t=TABLE DATABASE)");
+    format!("pg_dump -Fc {login} -t TABLE {partitions} DATABASE | {LOAD}")
 }
 
 /// Prints the progress of a restore: every 10 % of the files, then the WAL every 10 s, and why it stands.
