@@ -102,6 +102,13 @@ impl BackupCatalog {
         self.verified.as_ref().is_some_and(|found| found.names(backup))
     }
 
+    /// Returns true if a repository has a backup without known damage. `None` if none was read.
+    #[must_use]
+    pub fn has_usable_backup(&self) -> Option<bool> {
+        let read = self.repositories().filter(|(one, _)| one.read_at.is_some());
+        read.map(|(one, _)| one.backups.iter().any(|backup| !backup.has_errors && !one.is_damaged(backup))).max()
+    }
+
     /// Says how late the drill is, if that is an alarm. `now` is in seconds since 1970.
     #[must_use]
     pub fn late_drill(&self, now: u64) -> Option<String> {

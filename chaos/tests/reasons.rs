@@ -139,6 +139,8 @@ fn samples() -> Vec<Reason> {
         Reason::ReadLeaderHistory(n1()),
         Reason::WaitForLeaderCheckpoint(n1()),
         Reason::LeaderMayLackCommits(n1()),
+        Reason::WaitToOverwrite(n1()),
+        Reason::LastCopy,
         Reason::RestoreTakenBack(n1()),
         Reason::Diverged { fork: Lsn(0x0300_0000), timeline: Timeline(1) },
         Reason::RestoredCopy(n1()),

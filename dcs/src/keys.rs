@@ -52,6 +52,8 @@ pub enum RecordKey {
     /// `matriarch/cluster_lock`: the lock for actions on a data directory, with its own lease (only
     /// matriarch).
     ClusterLock,
+    /// `matriarch/overwriting`: the member that may overwrite its data, or an empty text (only matriarch).
+    OverwriteLock,
     /// `matriarch/unprotected`: set while two operators have disabled the protection (only
     /// matriarch).
     Unprotected,
@@ -135,6 +137,7 @@ impl ClusterKeys {
             RecordKey::Removed(name) => format!("{base}/matriarch/removed/{name}"),
             RecordKey::MemberKey(name) => format!("{base}/matriarch/keys/{name}"),
             RecordKey::ClusterLock => format!("{base}/matriarch/cluster_lock"),
+            RecordKey::OverwriteLock => format!("{base}/matriarch/overwriting"),
         }
     }
 
@@ -157,6 +160,7 @@ impl ClusterKeys {
             "matriarch/claim" => RecordKey::Claim,
             "matriarch/voters" => RecordKey::Voters,
             "matriarch/cluster_lock" => RecordKey::ClusterLock,
+            "matriarch/overwriting" => RecordKey::OverwriteLock,
             "matriarch/unprotected" => RecordKey::Unprotected,
             "matriarch/secret" => RecordKey::Secret,
             "matriarch/repositories" => RecordKey::Repositories,
@@ -220,6 +224,7 @@ mod tests {
             RecordKey::Removed(name("node1")),
             RecordKey::MemberKey(name("node1")),
             RecordKey::ClusterLock,
+            RecordKey::OverwriteLock,
             RecordKey::Unprotected,
             RecordKey::Secret,
             RecordKey::Repositories,

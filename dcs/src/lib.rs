@@ -44,7 +44,7 @@ pub use operation::{
 };
 pub use records::{
     ClaimRecord, ClusterView, ConsumerSlot, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow,
-    Initialize, LastRestore, Leader, ProtectionRecords, PublishedKey, Revision, StatusRecord, SyncState,
+    Initialize, LastRestore, Leader, OverwriteLock, ProtectionRecords, PublishedKey, Revision, StatusRecord, SyncState,
     Versioned,
 };
 pub use store::StoreError;

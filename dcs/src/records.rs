@@ -75,6 +75,18 @@ pub struct ClusterView {
     /// The last major upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<MajorUpgrade>,
+    /// The lock for overwriting a member's data.
+    #[serde(default)]
+    pub overwrite_lock: OverwriteLock,
+}
+
+/// The record `matriarch/overwriting`. It is emptied, never deleted, so a guard notices each holder in between.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct OverwriteLock {
+    /// The member that may overwrite its data, or is not whole again yet.
+    pub holder: Option<NodeName>,
+    /// The mod revision; 0 if there is no record.
+    pub revision: Revision,
 }
 
 /// A restore of the cluster to another time, or its undo.
@@ -386,6 +398,9 @@ pub struct StatusRecord {
     /// Logical slots that their consumers have created on the leader. Patroni does not write this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub consumer_slots: BTreeMap<String, ConsumerSlot>,
+    /// True if a leader has last found a usable backup in a repository. Patroni does not write this.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_backup: bool,
 }
 
 /// A logical slot that the settings do not name.

@@ -478,6 +478,7 @@ async fn records_round_trip(fixture: StoreFixture) {
         retain_slots: ["n1".to_owned()].into(),
         failover_slots: ["b".to_owned()].into(),
         lost_slots: ["c".to_owned()].into(),
+        has_backup: true,
         consumer_slots: [(
             "d".into(),
             matriarch_dcs::ConsumerSlot { database: "app".into(), plugin: "pgoutput".into() },

@@ -1,7 +1,8 @@
-//! Simulates the checks before a data directory is moved to the quarantine.
+//! Simulates the checks before a data directory is overwritten, or moved to the quarantine.
 
 use matriarch_config::NodeName;
 use matriarch_core::{ProcessState, ReinitCheck, RemovalReason, Task, Unfinished};
+use matriarch_dcs::{OverwriteLock, Revision};
 
 use super::World;
 
@@ -10,6 +11,22 @@ pub(super) const AT_RISK: &str =
     "acknowledged_data_at_risk: what it has is nowhere else and may have been acknowledged";
 
 impl World {
+    /// Takes or releases the lock for overwriting data.
+    pub(super) fn write_overwrite_lock(
+        &mut self,
+        name: &NodeName,
+        takes: bool,
+        guard: Revision,
+    ) -> Result<(), String> {
+        let is_answered = self.asks(name, true)?;
+        if self.store.records.overwrite_lock.revision != guard {
+            return if takes { Err("another member was faster".into()) } else { Ok(()) };
+        }
+        let revision = self.store.commit();
+        self.store.records.overwrite_lock = OverwriteLock { holder: takes.then(|| name.clone()), revision };
+        if is_answered { Ok(()) } else { Err("the store did not answer in time".into()) }
+    }
+
     /// True if this job must fail at once without a change, because the local copy must be kept.
     pub(super) fn refuses(&self, name: &NodeName, task: &Task) -> bool {
         self.nodes[name].faults.refused

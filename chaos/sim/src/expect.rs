@@ -47,6 +47,8 @@ impl World {
                     "standby" => node.server.process == ProcessState::Postmaster && !node.server.primary,
                     "exited" => node.exited.is_some(),
                     "data" => node.server.dir.is_some(),
+                    "intact" => node.server.dir.is_some() && !node.is_unfinished(),
+                    "overwriting" => node.is_unfinished(),
                     _ => return Err("unknown expectation".into()),
                 }
             }

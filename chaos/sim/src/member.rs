@@ -5,7 +5,7 @@ use matriarch_core::LeaderSilence;
 use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
 use matriarch_core::sync::leave;
 use matriarch_dcs::{
-    Epoch, Lsn, Member, MemberWal, Moment, PeerAnswer, PeerEpochs, PeerLimits, PeerReplay, PostgresRole,
+    Epoch, Lsn, Member, MemberDataDir, MemberWal, Moment, PeerAnswer, PeerEpochs, PeerLimits, PeerReplay, PostgresRole,
     ReplicationState, Work,
 };
 
@@ -36,6 +36,10 @@ impl SimNode {
         self.daemon.as_ref()?.members.leader_port_closed
     }
 
+    fn has_usable_data(&self) -> Option<bool> {
+        Some(self.daemon.as_ref()?.memory.overwrite.is_usable)
+    }
+
     fn checkpoint_pending(&self) -> bool {
         self.server.writable() && self.server.dir.as_ref().is_some_and(|dir| !dir.settled)
     }
@@ -53,6 +57,7 @@ impl SimNode {
             && record.keyring == self.saved.keyring
             && record.runs_patroni() == self.config.forgetful
             && record.site == self.config.site
+            && record.data_dir.is_usable == self.has_usable_data()
             && record.unfit == self.config.unfit
             && record.tags == self.published_tags()
     }
@@ -77,6 +82,7 @@ impl SimNode {
             site: self.config.site.clone(),
             unfit: self.config.unfit.clone(),
             keyring: self.saved.keyring.clone(),
+            data_dir: MemberDataDir { is_usable: self.has_usable_data(), ..MemberDataDir::default() },
             tags: self.published_tags(),
             operations: Work::KINDS
                 .iter()

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 /// Reasons that random simulations cannot show: name, explanation, and the scenario that shows it.
-pub const ELSEWHERE: [(&str, &str, &str); 30] = [
+pub const ELSEWHERE: [(&str, &str, &str); 31] = [
+    ("LastCopy", "few random scripts lose the other standby at that moment", "overwrite-last-copy"),
     ("WasMember", "random scripts unmount no volume", "volume-missing"),
     ("VolumeAppeared", "random scripts unmount no volume", "volume-missing"),
     (

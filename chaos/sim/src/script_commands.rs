@@ -52,6 +52,11 @@ impl World {
             ["restore", "--to", back] => self.make_copy(back),
             ["restore", "--accept"] => self.request_restore(RestoreSource::Copy),
             ["restore", "--undo"] => self.request_restore(RestoreSource::Undo),
+            ["backup"] => {
+                self.store.records.status.has_backup = true;
+                self.store.commit();
+                Ok(())
+            }
             ["heal"] => {
                 self.network.cuts.clear();
                 self.network.one_way_cuts.clear();

@@ -163,6 +163,8 @@ impl World {
             Step::WriteOperation { operation, guard, switchover } => {
                 self.write_operation(name, operation, *guard, switchover.as_ref())?;
             }
+            Step::LockOverwrite { guard } => self.write_overwrite_lock(name, true, *guard)?,
+            Step::UnlockOverwrite { guard } => self.write_overwrite_lock(name, false, *guard)?,
             Step::TerminateWalSenders(pids) => self.terminate_walsender(name, pids),
             Step::RequestPromises(names) => self.request_promises(name, names),
             Step::RequestVotes { names, epoch } => self.request_votes(name, names, *epoch),

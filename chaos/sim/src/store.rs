@@ -83,6 +83,7 @@ pub struct SimRecords {
     pub last_restore: Option<LastRestore>,
     pub upgrade: Option<matriarch_dcs::MajorUpgrade>,
     pub operation: Option<Versioned<Operation>>,
+    pub overwrite_lock: matriarch_dcs::OverwriteLock,
 }
 
 /// The sessions and their leases.
@@ -129,6 +130,7 @@ impl SimStore {
         }
         let view = Arc::new(ClusterView {
             upgrade: self.records.upgrade.clone(),
+            overwrite_lock: self.records.overwrite_lock.clone(),
             last_restore: self.records.last_restore.clone(),
             removed: self.records.removed.clone(),
             operation: self.records.operation.clone(),

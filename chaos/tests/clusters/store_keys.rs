@@ -82,6 +82,7 @@ async fn member_records_have_exactly_the_fields_of_patroni() {
             ("matriarch_memory", "object"),
             ("matriarch_operations", "array"),
             ("matriarch_settings", "object"),
+            ("matriarch_usable_data", "bool"),
         ]);
     }
     for node in &cluster.nodes {

@@ -18,7 +18,7 @@ use crate::sync::detach;
 use crate::task::Task;
 use crate::{
     cluster_promotion, election, failsafe, followers, hung_standby, leader, obsolete_data, operation,
-    partner, replica, store_rollback, unblock, update_memory, without_store,
+    overwrite, partner, replica, store_rollback, unblock, update_memory, without_store,
 };
 
 /// Decides what this node does next.
@@ -44,7 +44,8 @@ pub fn decide(observation: &Observation, memory: Memory) -> Decision {
     let decision = failsafe::keep_promise(observation, decision);
     let mut decision = takeover::protect_running_server(observation, before, decision);
     decision.steps.extend(store_rollback::clear_old_request(observation));
-    let mut decision = unblock::add_steps(observation, operation::decide(observation, decision));
+    let decision = overwrite::check(observation, operation::decide(observation, decision));
+    let mut decision = unblock::add_steps(observation, decision);
     // A synchronous standby may become leader after this node, so remember its name.
     decision.memory.store.possible_leaders.include(observation, &decision.steps);
     decision.memory.store.known.include(&decision.steps);

@@ -26,6 +26,7 @@ mod obsolete_data;
 mod obstacle;
 pub mod operation;
 mod operator;
+mod overwrite;
 mod partner;
 mod peers;
 mod postgres;
@@ -64,7 +65,7 @@ pub use leader::planned::{STANDSTILL, planned_obstacle};
 pub use leader::stall::disk_timeout;
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, FitnessMemory, KnownStore, LeaderMemory,
-    LeaseMemory, LeavingStandby, Memory, OperationMemory, PartnerMemory, PhaseMemory, PossibleLeaders,
+    LeaseMemory, LeavingStandby, Memory, OperationMemory, OverwriteMemory, PartnerMemory, PhaseMemory, PossibleLeaders,
     ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints,
     SyncMemory, TaskState,
 };

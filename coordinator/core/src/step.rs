@@ -139,6 +139,16 @@ pub enum Step {
     NoteFinalPosition,
     /// End what blocks the local server. It never waits, and runs even if an earlier step fails.
     Unblock(Unblock),
+    /// Take the lock for overwriting or replacing the local data.
+    LockOverwrite {
+        /// The revision that its key must still have.
+        guard: Revision,
+    },
+    /// Release that lock.
+    UnlockOverwrite {
+        /// The revision that its key must still have.
+        guard: Revision,
+    },
     /// Start a job.
     Begin(Task),
     /// End the running job at once.
@@ -220,6 +230,8 @@ impl fmt::Display for Step {
                 f.write_str("end WAL senders of unknown standbys")?;
                 pids.iter().try_for_each(|pid| write!(f, " {pid}"))
             }
+            Self::LockOverwrite { .. } => f.write_str("lock"),
+            Self::UnlockOverwrite { .. } => f.write_str("unlock"),
             Self::Begin(task) => write!(f, "begin {task}"),
             Self::Cancel => f.write_str("cancel job"),
             Self::CheckReinit(id) => write!(f, "check approval of request {id}"),

@@ -191,6 +191,8 @@ pub enum RemovalReason {
     FailedRewind,
     /// A catch-up by pages has failed several times.
     FailedCatchUp,
+    /// The data need a repair, but are the last copy beside the leader's, and there is no backup.
+    LastCopy,
     /// The history diverged, and the configuration allows a new clone.
     Diverged,
     /// An operator asked to reinitialize this node.

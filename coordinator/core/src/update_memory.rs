@@ -55,6 +55,7 @@ pub fn update(mut memory: Memory, seen: &Observation) -> Memory {
     crate::partner::update(&mut memory.partner, seen);
     crate::cluster_promotion::update(&mut memory.partner, seen);
     crate::fitness::update(&mut memory.fitness, seen);
+    crate::overwrite::update(&mut memory.overwrite, seen);
     if !seen.holds_lease() {
         memory.intent = forget_leader_state(memory.intent);
     }

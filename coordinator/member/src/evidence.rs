@@ -206,6 +206,7 @@ pub fn audit_event(context: &Context, what: &str, removal_reason: RemovalReason)
         RemovalReason::UnfinishedBootstrap
         | RemovalReason::FailedRewind
         | RemovalReason::FailedCatchUp
+        | RemovalReason::LastCopy
         | RemovalReason::Diverged
         | RemovalReason::FailedRestore
         | RemovalReason::OtherVersion

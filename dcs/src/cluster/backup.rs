@@ -115,6 +115,7 @@ fn is_copied(keys: &ClusterKeys, key: &str) -> bool {
                 | RecordKey::Epoch
                 | RecordKey::Bootstrap
                 | RecordKey::ClusterLock
+                | RecordKey::OverwriteLock
                 // Backups contain no secret. The members write their secret into the new store.
                 | RecordKey::Secret
                 // A backup must not bring a revoked key back. The members publish theirs again.

@@ -1,5 +1,7 @@
-//! Cluster-wide lock for actions on a data directory: one member at a time. The lock has its own
-//! session, so it expires if its holder fails.
+//! The locks for data directories. The cluster lock covers the proofs for one move or deletion, and expires with its
+//! session. The overwrite lock lasts until the data of its holder are whole again.
+
+use matriarch_config::NodeName;
 
 use crate::Revision;
 use crate::cluster::Dcs;
@@ -8,6 +10,20 @@ use crate::lease::StoreSession;
 use crate::store::{Condition, Store as _, StoreError, Txn, WatchEvent, Write};
 
 impl Dcs {
+    /// Gives the overwrite lock to `holder`, or frees it. Guard: the record has mod revision `guard` (0: absent).
+    /// Returns `false` otherwise.
+    ///
+    /// # Errors
+    /// [`StoreError::Unknown`] if the result is unknown: read the record before you try again.
+    pub async fn write_overwrite_lock(
+        &self,
+        holder: Option<&NodeName>,
+        guard: Revision,
+    ) -> Result<bool, StoreError> {
+        let value = holder.map(ToString::to_string).unwrap_or_default();
+        Ok(self.guarded_put(&RecordKey::OverwriteLock, value, guard).await?.is_some())
+    }
+
     /// Takes the lock under this session if it is free. Returns `None` on success, otherwise the
     /// value that the current holder wrote. If the answer is lost, the request is sent again.
     ///

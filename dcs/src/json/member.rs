@@ -65,6 +65,8 @@ struct MemberJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     special_file: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    matriarch_usable_data: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     leader_port_closed: Option<i64>,
 }
 
@@ -143,6 +145,7 @@ pub(crate) fn member_text(member: &Member) -> String {
         pause: member.pause.then_some(true),
         old_data: Some(member.data_dir.old_data).filter(|bytes| *bytes > 0),
         special_file: member.data_dir.special_file.as_deref(),
+        matriarch_usable_data: member.data_dir.is_usable,
         leader_port_closed: member.wal.leader_port_closed.map(|epoch| epoch.0),
     };
     super::write::compact(&record)
@@ -207,6 +210,7 @@ pub(super) fn member(value: &str, lease: i64) -> Member {
         data_dir: MemberDataDir {
             old_data: field(&record, "old_data").and_then(whole).unwrap_or_default(),
             special_file: field(&record, "special_file").and_then(text),
+            is_usable: field(&record, "matriarch_usable_data").map(is_true),
         },
         lease,
     }

@@ -56,6 +56,10 @@ pub(crate) fn view<'a>(
                 | RecordKey::Changes
                 | RecordKey::UnreadableChanges,
             ) => {}
+            Some(RecordKey::OverwriteLock) => {
+                let (holder, revision) = (NodeName::new(value).ok(), Revision(record.modified));
+                view.overwrite_lock = crate::OverwriteLock { holder, revision };
+            }
             Some(RecordKey::Restores) => view.last_restore = last_restore(value),
             Some(RecordKey::Upgrade) => view.upgrade = serde_json::from_str(value).ok(),
             Some(RecordKey::Operation) => view.operation = Some(versioned(Operation::read(value), record)),
@@ -172,6 +176,7 @@ fn status(value: &str) -> StatusRecord {
         retain_slots: names("retain_slots"),
         failover_slots: names("matriarch_failover_slots"),
         lost_slots: names("matriarch_lost_slots"),
+        has_backup: field(&record, "matriarch_has_backup").and_then(Value::as_bool).unwrap_or_default(),
         consumer_slots: field(&record, "matriarch_consumer_slots")
             .and_then(|slots| serde_json::from_value(slots.clone()).ok())
             .unwrap_or_default(),
@@ -383,6 +388,7 @@ mod tests {
                 retain_slots: slots.keys().cloned().collect(),
                 failover_slots: slots.keys().take(1).cloned().collect(),
                 lost_slots: slots.keys().skip(1).cloned().collect(),
+                has_backup: optime.is_some(),
                 consumer_slots: slots.keys().skip(2).map(|name| (name.clone(), crate::ConsumerSlot { database: "app".into(), plugin: name.clone() })).collect(),
                 slots: slots.into_iter().map(|(name, lsn)| (name, Lsn(lsn))).collect(),
             };

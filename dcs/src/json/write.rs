@@ -37,6 +37,8 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         matriarch_lost_slots: &'a BTreeSet<String>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         matriarch_consumer_slots: &'a BTreeMap<String, ConsumerSlot>,
+        #[serde(skip_serializing_if = "core::ops::Not::not")]
+        matriarch_has_backup: bool,
     }
     compact(&StatusJson {
         optime: status.optime,
@@ -48,6 +50,7 @@ pub(crate) fn status_text(status: &StatusRecord) -> String {
         matriarch_failover_slots: &status.failover_slots,
         matriarch_lost_slots: &status.lost_slots,
         matriarch_consumer_slots: &status.consumer_slots,
+        matriarch_has_backup: status.has_backup,
     })
 }
 

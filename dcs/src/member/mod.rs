@@ -177,6 +177,9 @@ pub struct MemberDataDir {
     /// A socket or named pipe in the data directory, which `pg_rewind` cannot read.
     #[serde(skip)]
     pub special_file: Option<String>,
+    /// True if its data are a usable copy, even if its server is stopped. Patroni does not write this.
+    #[serde(rename = "usable_data", default, skip_serializing_if = "Option::is_none")]
+    pub is_usable: Option<bool>,
 }
 
 impl Member {
@@ -230,6 +233,7 @@ impl Member {
             == (&other.state, &other.role, other.wal.timeline, other.checkpoint_pending)
             && (&self.keyring, &self.site, &self.unfit) == (&other.keyring, &other.site, &other.unfit)
             && self.wal.leader_port_closed == other.wal.leader_port_closed
+            && self.data_dir.is_usable == other.data_dir.is_usable
             && (&self.conn_url, &self.api_url, &self.tags) == (&other.conn_url, &other.api_url, &other.tags)
     }
 }

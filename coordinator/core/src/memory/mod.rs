@@ -6,6 +6,7 @@ mod election;
 mod leader;
 mod lease;
 mod operation;
+mod overwrite;
 mod partner;
 mod replica;
 mod slots;
@@ -27,6 +28,7 @@ pub use election::ElectionMemory;
 pub use leader::{LeaderMemory, SentWal, SwitchoverCheckpoints};
 pub use lease::LeaseMemory;
 pub use operation::{OperationMemory, PhaseMemory, TaskState};
+pub use overwrite::OverwriteMemory;
 pub use partner::PartnerMemory;
 pub use replica::{ReplicaMemory, StallMemory};
 pub use slots::SlotMemory;
@@ -65,6 +67,9 @@ pub struct Memory {
     /// The defect of this node.
     #[serde(default, skip_serializing_if = "FitnessMemory::is_empty")]
     pub fitness: FitnessMemory,
+    /// The local copy of the data, and the lock for overwriting one.
+    #[serde(default)]
+    pub overwrite: OverwriteMemory,
 }
 
 /// What an unfit node remembers.
@@ -150,6 +155,7 @@ impl Memory {
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
             sync: SyncMemory { replaced_record: self.sync.replaced_record.clone(), ..SyncMemory::default() },
             fitness: self.fitness.persistent(),
+            overwrite: self.overwrite.persistent(),
             operation: OperationMemory { ended: self.operation.ended, phase: None },
             ..Memory::default()
         }

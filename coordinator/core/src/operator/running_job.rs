@@ -114,11 +114,17 @@ fn keeps_back_a_vote(seen: &Observation, job: &Job) -> bool {
             .is_some_and(|sync| candidate::is_in_record(sync, seen.me.name.as_str()))
 }
 
-/// True if the source of a catch-up has left the cluster. Another one can go on at once.
+/// True if the source of a catch-up has left the cluster, so that another one can go on at once. The same for a copy
+/// beside the last usable data, which may have to lead now.
 fn has_lost_source(seen: &Observation, job: &Job) -> bool {
     let view = seen.view();
     let is_gone = |name| seen.store.reachable && !view.members.contains_key(name);
-    matches!(&job.task, Task::CatchUp { from, .. } if is_gone(from))
+    match &job.task {
+        Task::CatchUp { from, .. } | Task::Reclone { removal_reason: RemovalReason::LastCopy, from, .. } => {
+            is_gone(from)
+        }
+        _ => false,
+    }
 }
 
 /// True if another member has the leader key. A primary must then stop at once, so it cannot wait for a slow stop.

@@ -342,6 +342,10 @@ pub enum Reason {
     WaitForLeaderCheckpoint(NodeName),
     /// The sync record names this node and another leader, so a rewind could remove confirmed commits.
     LeaderMayLackCommits(NodeName),
+    /// The data of this node need a repair, but another member is not whole again after its own.
+    WaitToOverwrite(NodeName),
+    /// The data of this node need a repair, but are the last copy beside the leader's, and there is no backup.
+    LastCopy,
     /// A restore has replaced the data of this node, and the leader was promoted without the restored data.
     RestoreTakenBack(NodeName),
     /// The history of this node differs from the leader's.

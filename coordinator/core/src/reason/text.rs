@@ -182,6 +182,8 @@ impl fmt::Display for Reason {
             Self::NeedClone(leader) => write!(f, "no data here: cloning, {leader} leads"),
             Self::ReadLeaderHistory(leader) => write!(f, "comparing histories with the leader ({leader})"),
             Self::LeaderMayLackCommits(leader) => write!(f, "not rewinding: this node may have confirmed commits that the leader ({leader}) lacks; if the leader key was written by hand, delete it; if the data of {leader} is to stay, clone this node again (matriarchctl reinit)"),
+            Self::WaitToOverwrite(holder) => write!(f, "keeping my data until {holder} is whole again: one member at a time overwrites its data"),
+            Self::LastCopy => f.write_str("making a new copy beside my data: they are the last copy beside the leader's, and there is no backup, so they are not overwritten"),
             Self::WaitForLeaderCheckpoint(leader) => write!(f, "waiting for a checkpoint of the leader ({leader}) on its timeline before rewinding"),
             Self::RestoreTakenBack(leader) => write!(f, "the leader ({leader}) was promoted without the restored data: they return to the quarantine"),
             Self::Diverged { fork, timeline } => write!(f, "running pg_rewind: my history diverged from the leader's at {fork} of timeline {timeline}"),

@@ -15,7 +15,7 @@ use crate::reason::Reason;
 use crate::replica::history::{leader_history, leader_serves};
 use crate::step::Step;
 use crate::task::{RemovalReason, StopMode, Task};
-use crate::{bootstrap, step_down};
+use crate::{bootstrap, overwrite, step_down};
 
 /// How long replay may stand still before the WAL counts as lost.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -160,7 +160,7 @@ pub fn repair_pages(seen: &Observation, memory: &Memory, leader: &NodeName) -> O
     let ((_, standby), view) = (seen.standby()?, seen.view());
     let is_wanted = seen.me.repair.by_pages && seen.storage.disk.has_repairable_pages;
     let is_busy =
-        view.open_operation().is_some_and(|open| open.waits_until().is_none()) || view.failover.is_some();
+        view.open_operation().is_some_and(|open| open.waits_until().is_none()) || view.failover.is_some() || overwrite::other_holder(seen, memory).is_some();
     let in_backoff =
         memory.failure_in_backoff(seen.now, |task| matches!(task, Task::RepairPages { .. })).is_some();
     let is_possible = standby.streaming && !standby.paused && seen.store.reachable;

@@ -18,7 +18,7 @@ use crate::replica::history::leader_serves;
 use crate::replica::rejoin::may_have_commits_that_leader_lacks;
 use crate::step::Step;
 use crate::task::{RemovalReason, StopMode, Task};
-use crate::{bootstrap, step_down};
+use crate::{bootstrap, overwrite, step_down};
 
 /// How long replay may stand still. The time doubles with each repair that has failed.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -63,6 +63,10 @@ pub fn update(memory: &mut StallMemory, seen: &Observation) {
 pub fn stop_for_repair(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
     let standby = seen.standby().map(|(_, standby)| standby);
     if standby.is_some_and(|standby| standby.paused || standby.delayed) || !may_repair(seen, memory, leader) {
+        return None;
+    }
+    // It can confirm commits until its turn comes.
+    if standby.is_some_and(|standby| standby.streaming) && overwrite::other_holder(seen, memory).is_some() {
         return None;
     }
     let (disk, stall) = (&seen.storage.disk, &memory.replica.stall);
@@ -118,14 +122,23 @@ fn is_leader_damaged(seen: &Observation) -> bool {
 /// True if the server has WAL that it cannot replay, or no room for more. If a repair has not helped, the cause is not
 /// in the files.
 fn is_stuck(seen: &Observation, stall: &StallMemory) -> bool {
-    let disk = &seen.storage.disk;
-    let has_no_room = disk.full || disk.wal.is_some_and(|wal| wal.free < MIN_WAL_ROOM);
     let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
     let since = stall.stands_at.map(|(since, _)| since);
-    (seen.postgres.blockers.has_invalid_wal || (has_no_room && !streams))
+    (seen.postgres.blockers.has_invalid_wal || (has_no_room(seen) && !streams))
         && seen.me.tags.may_stream()
         && !stall.is_repaired
         && has_waited(seen, stall, since)
+}
+
+/// True if the files are wrong or cannot be recovered. On a full disk, only room may be missing.
+pub fn is_broken(seen: &Observation) -> bool {
+    seen.storage.disk.has_damaged_files
+        || (seen.postgres.blockers.failed_recoveries >= FAILED_RECOVERIES && !has_no_room(seen))
+}
+
+fn has_no_room(seen: &Observation) -> bool {
+    let disk = &seen.storage.disk;
+    disk.full || disk.wal.is_some_and(|wal| wal.free < MIN_WAL_ROOM)
 }
 
 fn has_waited(seen: &Observation, stall: &StallMemory, since: Option<Moment>) -> bool {

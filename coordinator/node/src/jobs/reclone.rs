@@ -41,7 +41,7 @@ pub async fn reclone(
     let Initialize::Done(system_id) = context.view.initialize else {
         anyhow::bail!("the store does not say which cluster this is (initialize)");
     };
-    if removal_reason == RemovalReason::FailedCatchUp {
+    if matches!(removal_reason, RemovalReason::FailedCatchUp | RemovalReason::LastCopy) {
         context.pages.borrow().check_undisputed()?;
     }
     let settings = &context.settings;

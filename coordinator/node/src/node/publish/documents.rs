@@ -46,6 +46,7 @@ pub fn leader_status(
         optime,
         confirmed: None,
         current_site: None,
+        has_backup: false,
         flushed: flushed_wal(server_status, me, &view.status),
         slots,
         retain_slots: BTreeSet::new(),
@@ -212,6 +213,7 @@ impl PositionFilter {
     pub fn must_write_status(self, before: &StatusRecord, now: &StatusRecord) -> bool {
         if before.retain_slots != now.retain_slots
             || before.current_site != now.current_site
+            || before.has_backup != now.has_backup
             || before.failover_slots != now.failover_slots
             || before.lost_slots != now.lost_slots
             || before.consumer_slots != now.consumer_slots

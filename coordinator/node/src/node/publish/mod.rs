@@ -480,6 +480,7 @@ impl Node {
             settings: Some(self.config.applied.clone()),
             data_dir: MemberDataDir {
                 old_data: self.shared.upkeep.old_data.load(Ordering::SeqCst),
+                is_usable: Some(self.decisions.memory.overwrite.is_usable),
                 special_file: self
                     .postgres
                     .instance
@@ -540,6 +541,9 @@ impl Node {
         );
         status.current_site.clone_from(&self.config.settings.node.site);
         status.confirmed = confirmed_position(server_status, &view, &self.config.settings);
+        // A new leader has not read the repository yet.
+        status.has_backup = self.config.settings.postgres.backup.is_some()
+            && self.publisher.status.borrow().backups.has_usable_backup().unwrap_or(view.status.has_backup);
         if let Some((before, at)) = &self.publisher.writes.status
             && !self.changes_to_write(now.since(*at)).must_write_status(before, &status)
         {
