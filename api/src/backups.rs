@@ -106,7 +106,8 @@ impl BackupCatalog {
     #[must_use]
     pub fn has_usable_backup(&self) -> Option<bool> {
         let read = self.repositories().filter(|(one, _)| one.read_at.is_some());
-        read.map(|(one, _)| one.backups.iter().any(|backup| !backup.has_errors && !one.is_damaged(backup))).max()
+        read.map(|(one, _)| one.backups.iter().any(|backup| !backup.has_errors && !one.is_damaged(backup)))
+            .max()
     }
 
     /// Says how late the drill is, if that is an alarm. `now` is in seconds since 1970.

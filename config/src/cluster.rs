@@ -12,7 +12,8 @@ use crate::followers::{Follower, Followers};
 use crate::problem::{Problem, Severity, ValueOrigin};
 use crate::tree::YamlNode;
 use crate::{
-    ClusterSwitchover, CrossSite, Generations, PermanentSlot, SlotMatcher, StandbyCluster, StoreConfig,
+    ClusterSwitchover, CrossSite, DATABASE_MEMBERS, Generations, PermanentSlot, STRICT_MEMBERS, SlotMatcher,
+    StandbyCluster, StoreConfig,
 };
 use crate::{backup, change, check_postgresql, declarations, load, quantity, read, slots, standby, timing};
 
@@ -115,9 +116,13 @@ pub struct SynchronousSettings {
     /// Which commits wait for standbys (`synchronous_mode`).
     #[serde(rename = "synchronous_mode")]
     pub mode: SynchronousMode,
-    /// Commits wait even if no standby can confirm them (`synchronous_mode_strict`).
+    /// Commits wait even if no standby can confirm them (`synchronous_mode_strict`). If that is not set,
+    /// `database_members` decides.
     #[serde(rename = "synchronous_mode_strict")]
     pub strict: bool,
+    /// The members that count for strict mode, dead or alive (`database_members`). `None` if the cluster keeps no list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_members: Option<BTreeSet<String>>,
     /// How many standbys must confirm a commit, at least 1 (`synchronous_node_count`).
     #[serde(rename = "synchronous_node_count")]
     pub node_count: usize,
@@ -143,9 +148,10 @@ pub enum SynchronousMode {
 }
 
 /// Settings that must be readable before a node becomes leader.
-const SAFETY: [&str; 7] = [
+const SAFETY: [&str; 8] = [
     "synchronous_mode",
     "synchronous_mode_strict",
+    DATABASE_MEMBERS,
     "failsafe_mode",
     "synchronous_cross_site",
     "standby_cluster.host",
@@ -192,6 +198,7 @@ impl Default for ClusterConfig {
             synchronous: SynchronousSettings {
                 mode: SynchronousMode::Off,
                 strict: false,
+                database_members: None,
                 node_count: 1,
                 maximum_lag: None,
                 cross_site: CrossSite::Any,
@@ -339,6 +346,7 @@ impl ClusterConfig {
         };
         let flag = |name: &str, default: bool| read::boolean(tree, name, default);
         let history = read::integer(tree, "max_timelines_history").and_then(|n| usize::try_from(n).ok());
+        let members: BTreeSet<String> = read::lines(tree, DATABASE_MEMBERS).into_iter().flatten().collect();
 
         Self {
             ttl: read::seconds(tree, "ttl").map_or(default.ttl, whole_seconds),
@@ -372,7 +380,8 @@ impl ClusterConfig {
             },
             synchronous: SynchronousSettings {
                 mode: synchronous_mode(tree),
-                strict: flag("synchronous_mode_strict", default.synchronous.strict),
+                strict: flag("synchronous_mode_strict", members.len() >= STRICT_MEMBERS),
+                database_members: read::lines(tree, DATABASE_MEMBERS).map(|_| members),
                 node_count: read::integer(tree, "synchronous_node_count")
                     .and_then(|n| usize::try_from(n).ok())
                     .unwrap_or(default.synchronous.node_count)

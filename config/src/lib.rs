@@ -112,8 +112,8 @@ pub use merged_settings::{
 };
 pub use name::{BadName, NodeName};
 pub use new_cluster::{
-    AUTHORITY_FILE, NewNode, PASSWORD_FILES, PORTS, STRICT_MEMBERS, WITNESS, WITNESS_PASSWORD_FILE,
-    named_address,
+    AUTHORITY_FILE, DATABASE_MEMBERS, NewNode, PASSWORD_FILES, PORTS, STRICT_MEMBERS, WITNESS,
+    WITNESS_PASSWORD_FILE, named_address,
 };
 pub use node::{
     LeaseFirewall, MatriarchConfig, NodeConfig, RecorderConfig, RewindPolicy, WatchdogConfig, WatchdogMode,

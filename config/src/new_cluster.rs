@@ -16,7 +16,6 @@ const COMMON: &str = "
 bootstrap:
   dcs:
     synchronous_mode: quorum
-    synchronous_mode_strict: true
     matriarch: {catch_up: true}
     postgresql: {use_pg_rewind: true, parameters: {password_encryption: scram-sha-256}}
   initdb: [data-checksums, {encoding: UTF8}, {auth: scram-sha-256}]
@@ -27,7 +26,7 @@ pub(crate) const COMMENTS: [(&str, &str); 11] = [
     ("restapi", "The other members and HAProxy connect to this address."),
     ("raft", "The members keep the records of the cluster themselves, in this store."),
     ("bootstrap", "Read only when the cluster is created. Afterwards, use matriarchctl edit-config."),
-    (STRICT, "A commit always waits for a second host, even if all standbys are gone."),
+    (MEMBERS, "With three or more, a commit always waits for a second host. The leader keeps this list."),
     ("bootstrap.dcs.pgbouncer", "Each member runs a PgBouncer on this port, which routes to the primary."),
     ("bootstrap.dcs.databases", "The leader creates these databases and their extensions."),
     (
@@ -42,8 +41,11 @@ pub(crate) const COMMENTS: [(&str, &str); 11] = [
     ),
 ];
 
-/// From this many members with Postgres on, a new cluster is strict. With two, the loss of one would stop all commits.
+/// With this many database members, a generated cluster is strict. With two, the loss of one would stop all commits.
 pub const STRICT_MEMBERS: usize = 3;
+/// The setting that lists them.
+pub const DATABASE_MEMBERS: &str = "database_members";
+const MEMBERS: &str = "bootstrap.dcs.database_members";
 const STRICT: &str = "bootstrap.dcs.synchronous_mode_strict";
 
 /// The settings with the access rules.
@@ -73,8 +75,8 @@ pub struct NewNode {
     pub host: String,
     /// The host names or addresses of the other members.
     pub others: Vec<String>,
-    /// The number of members with Postgres, also this one.
-    pub database_members: usize,
+    /// The names of the members with Postgres, also this one.
+    pub database_members: Vec<String>,
     /// The directory of the PostgreSQL programs, if they are not in `PATH`.
     pub bin_dir: Option<PathBuf>,
     /// The data directory. It does not exist yet.
@@ -229,7 +231,7 @@ impl NewNode {
         );
         put(&mut tree, "postgresql.connect_address", &format!("{}:{port}", self.host));
         // The server has clients, whose commits must not wait until the first standby is cloned.
-        tree.put(STRICT, YamlNode::from_json(&false.into(), &ValueOrigin::Document));
+        tree.put(MEMBERS, list(std::slice::from_ref(&self.name)));
         self.changes = Some(tree.exact_json());
         (shared.exact_json(), left_out)
     }
@@ -274,11 +276,13 @@ impl NewNode {
         let (mut tree, _) = yaml::parse(COMMON, &YamlSource::Variable("the common settings".into()))?;
         put(&mut tree, "scope", &self.scope);
         put(&mut tree, "name", &self.name);
-        if self.database_members < STRICT_MEMBERS {
-            tree.take_at(STRICT);
-        }
+        // The others do not know a name that the environment gives to this node.
+        let own = crate::read::text(&given, "name").unwrap_or_else(|| self.name.clone());
+        let rename = |name: &String| if *name == self.name { own.clone() } else { name.clone() };
+        let members: Vec<String> = self.database_members.iter().map(rename).collect();
+        tree.put(MEMBERS, list(&members));
         // Each copy that is made at the first start takes two senders, and a slot besides that of its member.
-        if let count @ 11.. = 2 * self.database_members + 2 {
+        if let count @ 11.. = 2 * self.database_members.len() + 2 {
             for name in ["max_wal_senders", "max_replication_slots"] {
                 let path = format!("bootstrap.dcs.postgresql.parameters.{name}");
                 tree.put(&path, YamlNode::from_json(&count.into(), &ValueOrigin::Document));
@@ -342,7 +346,11 @@ impl NewNode {
         if let Some(restored) = &self.restored {
             tree.take("bootstrap");
             tree.merge(YamlNode::from_json(restored, &ValueOrigin::Document));
-            if self.database_members == 1 {
+            if tree.at("bootstrap.dcs").is_some() {
+                // The saved list is that of other hosts. These standbys count once they are cloned.
+                tree.put(MEMBERS, list(&[own]));
+            }
+            if self.database_members.len() <= 1 {
                 // No commit would ever return.
                 tree.take_at(STRICT);
             }
@@ -416,6 +424,10 @@ mod tests {
 
     use super::*;
 
+    fn names(count: usize) -> Vec<String> {
+        (1..=count).map(|number| format!("n{number}")).collect()
+    }
+
     fn node() -> NewNode {
         NewNode {
             scope: "demo".to_owned(),
@@ -423,7 +435,7 @@ mod tests {
             site: None,
             host: "10.0.0.1".to_owned(),
             others: vec!["10.0.0.2".to_owned(), "db3".to_owned()],
-            database_members: 3,
+            database_members: names(3),
             bin_dir: None,
             data_dir: "/var/lib/postgresql/matriarch".into(),
             own_dir: None,
@@ -462,23 +474,27 @@ mod tests {
 
     #[test]
     fn all_members_can_be_copied_at_once() {
-        let of = |database_members| NewNode { database_members, ..node() }.write(std::iter::empty()).unwrap();
+        let of =
+            |count| NewNode { database_members: names(count), ..node() }.write(std::iter::empty()).unwrap();
         assert!(of(9).contains("max_wal_senders: 20") && !of(4).contains("max_wal_senders"));
     }
 
     #[test]
     fn a_cluster_is_strict_if_it_can_lose_a_member_and_still_commit() {
         let is_strict = |node: NewNode| {
-            let text = node.write(std::iter::empty()).unwrap();
-            assert!(text.contains("synchronous_mode: quorum"), "{text}");
-            text.contains("synchronous_mode_strict: true")
+            let first = node.tree(YamlNode::empty()).unwrap().at("bootstrap.dcs").unwrap().to_json();
+            let settings = crate::ClusterConfig::from_document(&first).0.synchronous;
+            assert!(settings.database_members.is_some_and(|names| names.contains("n1")), "{first}");
+            settings.strict
         };
-        let of = |database_members| NewNode { database_members, ..node() };
+        let of = |count| NewNode { database_members: names(count), ..node() };
         assert_eq!([1, 2, 3, 7].map(|count| is_strict(of(count))), [false, false, true, true]);
         let saved = serde_json::json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
         let restored =
             |count| NewNode { restored: Some(serde_json::json!({"bootstrap": {"dcs": saved}})), ..of(count) };
         assert_eq!([1, 2, 3].map(|count| is_strict(restored(count))), [false, true, true]);
+        let saved = serde_json::json!({"bootstrap": {"dcs": {"database_members": ["a", "b", "c"]}}});
+        assert!(!is_strict(NewNode { restored: Some(saved), ..node() }));
         let mut running = node();
         running.take_over(RunningServer::default(), &[]);
         assert!(!is_strict(running));

@@ -15,7 +15,7 @@ const HARMLESS: &[(&[&str], &str)] = &[
         "ttl loop_wait retry_timeout maximum_lag_on_failover maximum_lag_on_syncnode max_timelines_history \
          primary_start_timeout master_start_timeout primary_stop_timeout master_stop_timeout primary_race_backoff \
          failure_timeout synchronous_mode synchronous_mode_strict synchronous_node_count synchronous_cross_site \
-         failsafe_mode check_timeline pause preferred_site member_slots_ttl",
+         failsafe_mode check_timeline pause preferred_site member_slots_ttl database_members",
     ),
     (&["slots", "*"], SLOT),
     (&["permanent_slots", "*"], SLOT),

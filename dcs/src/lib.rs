@@ -44,8 +44,8 @@ pub use operation::{
 };
 pub use records::{
     ClaimRecord, ClusterView, ConsumerSlot, Epoch, Failover, FailsafeRecords, FlushedWal, HistoryRow,
-    Initialize, LastRestore, Leader, OverwriteLock, ProtectionRecords, PublishedKey, Revision, StatusRecord, SyncState,
-    Versioned,
+    Initialize, LastRestore, Leader, OverwriteLock, ProtectionRecords, PublishedKey, Revision, StatusRecord,
+    SyncState, Versioned,
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;

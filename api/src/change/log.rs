@@ -101,6 +101,18 @@ impl ChangeLog {
         Ok(settings)
     }
 
+    /// Returns all settings that the cluster has had, newest first. `None` if the list does not lead to the first ones.
+    pub(super) fn history(mut self, present: &Value) -> Option<Vec<Value>> {
+        self.catch_up(present);
+        let mut history = vec![present.clone()];
+        for entry in self.entries.iter().rev() {
+            let mut before = history.last()?.clone();
+            patch::merge(&mut before, entry.way_back.as_ref()?);
+            history.push(before);
+        }
+        self.entries.first().is_none_or(|first| first.change.number == 1).then_some(history)
+    }
+
     /// Adds an entry if the settings were changed without one. Returns true if the record must be written.
     fn catch_up(&mut self, present: &Value) -> bool {
         if self.settings == *present || !present.is_object() || present.to_string().len() > SIZE_LIMIT {

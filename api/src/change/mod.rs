@@ -2,6 +2,7 @@
 //! (docs/src/design.md#settings). These parts need only the store, so `matriarchctl` has them too.
 
 pub mod check;
+pub mod database_members;
 pub mod log;
 pub mod promotion;
 pub mod verdict;

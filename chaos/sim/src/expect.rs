@@ -29,6 +29,7 @@ impl World {
             ["no", "leader"] => leader.is_none(),
             ["sync", wanted @ ..] => self.synchronous_are(wanted),
             ["waiting", name] => !self.nodes[&known(self, name)?].server.commits.waiting.is_empty(),
+            ["committed", name] => self.nodes[&known(self, name)?].server.commits.waiting.is_empty(),
             ["nothing", "lost"] => self.keeps_everything(),
             ["something", "lost"] => !self.keeps_everything(),
             ["restored"] => self.leads_with_restored_data(),

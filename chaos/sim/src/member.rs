@@ -5,8 +5,8 @@ use matriarch_core::LeaderSilence;
 use matriarch_core::sync::detach::{self, WalReceiverState, WalSource};
 use matriarch_core::sync::leave;
 use matriarch_dcs::{
-    Epoch, Lsn, Member, MemberDataDir, MemberWal, Moment, PeerAnswer, PeerEpochs, PeerLimits, PeerReplay, PostgresRole,
-    ReplicationState, Work,
+    Epoch, Lsn, Member, MemberDataDir, MemberWal, Moment, PeerAnswer, PeerEpochs, PeerLimits, PeerReplay,
+    PostgresRole, ReplicationState, Work,
 };
 
 use super::node::{SimDaemon, SimNode, conn_url};

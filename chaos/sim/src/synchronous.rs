@@ -1,9 +1,10 @@
 //! Simulated synchronous replication: the sync record, `synchronous_standby_names`, and commits
 //! that wait for standbys.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use matriarch_config::{NodeName, SynchronousMode};
+use matriarch_config::{ClusterConfig, NodeName, SynchronousMode};
 use matriarch_core::sync::resolver::RequiredAcks;
 use matriarch_core::sync::standby_names;
 use matriarch_core::{Step, SyncWrites, WalSender, slot_name};
@@ -339,6 +340,7 @@ impl World {
             ("synchronous_mode", "quorum") => settings.synchronous.mode = SynchronousMode::Quorum,
             ("synchronous_mode", "off") => settings.synchronous.mode = SynchronousMode::Off,
             ("synchronous_mode_strict", _) => settings.synchronous.strict = value == "true",
+            ("database_members", _) => list_members(settings, &value.split(',').map(str::to_owned).collect()),
             ("synchronous_cross_site", _) => {
                 settings.synchronous.cross_site = matriarch_config::CrossSite::read(value);
             }
@@ -353,6 +355,21 @@ impl World {
         Ok(())
     }
 
+    /// Executes [`Step::WriteDatabaseMembers`].
+    pub(super) fn write_database_members(
+        &mut self,
+        name: &NodeName,
+        names: &BTreeSet<String>,
+        guard: matriarch_dcs::Revision,
+    ) -> CommandResult {
+        let is_answered = self.asks(name, true)?;
+        if self.store.records.config == Some(guard) {
+            list_members(std::sync::Arc::make_mut(&mut self.store.settings), names);
+            self.store.records.config = Some(self.store.commit());
+        }
+        if is_answered { Ok(()) } else { Err("the store did not answer in time".into()) }
+    }
+
     /// Handles `expect sync n2 n3`: compares the standbys in the sync record.
     pub(super) fn synchronous_are(&self, wanted: &[&str]) -> bool {
         let found: Vec<String> = match &self.store.records.sync {
@@ -361,4 +378,11 @@ impl World {
         };
         if found.is_empty() { wanted == ["none"] } else { found == wanted }
     }
+}
+
+/// Sets `database_members`, in a cluster whose operator has not set strict mode.
+fn list_members(settings: &mut ClusterConfig, names: &BTreeSet<String>) {
+    let read = ClusterConfig::from_document(&serde_json::json!({"database_members": names})).0.synchronous;
+    (settings.synchronous.database_members, settings.synchronous.strict) =
+        (read.database_members, read.strict);
 }

@@ -33,8 +33,9 @@ const OF_TRANSACTIONS: [&str; 3] =
     ["transaction_isolation", "transaction_read_only", "transaction_deferrable"];
 
 /// The settings that commands change. A file or a way back would undo a pause or a promotion.
-pub const SET_BY_COMMANDS: [(&str, &str); 6] = [
+pub const SET_BY_COMMANDS: [(&str, &str); 7] = [
     ("copy_of", "matriarchctl edit-config"),
+    (crate::DATABASE_MEMBERS, "matriarchctl member"),
     ("followers", "matriarchctl edit-config"),
     ("pause", "matriarchctl pause"),
     ("standby_cluster", "matriarchctl demote-cluster"),

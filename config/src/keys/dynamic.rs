@@ -84,8 +84,14 @@ pub(super) const KEYS: &[ConfigKey] = &[
     dynamic(
         "synchronous_mode_strict",
         ValueType::Bool,
-        "off",
+        "on with three database_members, else off",
         "Commits wait even when no standby can acknowledge.",
+    ),
+    dynamic(
+        "database_members",
+        ValueType::Lines,
+        "",
+        "The members that count for strict mode. Generated clusters have this list, and the leader keeps it.",
     ),
     dynamic(
         "synchronous_node_count",

@@ -65,9 +65,9 @@ pub use leader::planned::{STANDSTILL, planned_obstacle};
 pub use leader::stall::disk_timeout;
 pub use memory::{
     ActiveNames, BootstrapMemory, ClosedServer, ElectionMemory, FitnessMemory, KnownStore, LeaderMemory,
-    LeaseMemory, LeavingStandby, Memory, OperationMemory, OverwriteMemory, PartnerMemory, PhaseMemory, PossibleLeaders,
-    ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent, StoreMemory, SwitchoverCheckpoints,
-    SyncMemory, TaskState,
+    LeaseMemory, LeavingStandby, Memory, OperationMemory, OverwriteMemory, PartnerMemory, PhaseMemory,
+    PossibleLeaders, ReplacedSyncRecord, ReplicaMemory, SlotMemory, StopIntent, StoreMemory,
+    SwitchoverCheckpoints, SyncMemory, TaskState,
 };
 pub use observation::{
     AllowedRepairs, BootstrapPermission, DetachRequest, DiskState, FailsafeAnswer, FailsafeReply,

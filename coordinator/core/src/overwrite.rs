@@ -172,7 +172,11 @@ fn must_copy_beside(seen: &Observation, memory: &Memory, task: &Task) -> bool {
     let view = seen.view();
     // The source of a standby cluster has all its data.
     let has_backup = view.status.has_backup || seen.settings.standby_cluster.is_some();
-    if effect(task) != Some(Effect::Overwrites) || !is_intact(seen) || has_backup || has_other_copy(seen, &view) {
+    if effect(task) != Some(Effect::Overwrites)
+        || !is_intact(seen)
+        || has_backup
+        || has_other_copy(seen, &view)
+    {
         return false;
     }
     let failure = memory.last_failure(|task| matches!(task, Task::Reclone { .. }));

@@ -110,6 +110,13 @@ pub enum Step {
         /// The revision that it must still have.
         guard: Revision,
     },
+    /// Replace `database_members` in the settings.
+    WriteDatabaseMembers {
+        /// The members.
+        names: BTreeSet<String>,
+        /// The revision that the settings must still have.
+        guard: Revision,
+    },
     /// Set `synchronous_standby_names` of the local server.
     SetStandbyNames(String),
     /// Failsafe mode: ask these members if this node may stay leader without the store.
@@ -220,6 +227,10 @@ impl fmt::Display for Step {
                 if sync.quorum > 0 { write!(f, ", quorum {}", sync.quorum) } else { Ok(()) }
             }
             Self::DeleteSync { .. } => f.write_str("delete sync"),
+            Self::WriteDatabaseMembers { names, .. } => {
+                f.write_str("write database_members:")?;
+                names.iter().try_for_each(|name| write!(f, " {name}"))
+            }
             Self::SetStandbyNames(names) => write!(f, "synchronous_standby_names '{names}'"),
             Self::Unblock(Unblock::FastShutdown) => f.write_str("make the shutdown a fast one"),
             Self::Unblock(Unblock::EndFormerReceiver) => f.write_str("end the former WAL receiver"),

@@ -1,8 +1,9 @@
-//! Puts this member's commands on the list of changes. The leader adds what other programs have written into the store.
+//! Puts this member's commands on the list of changes. The leader adds what other programs have written into the store,
+//! and gives `database_members` to a cluster that the list shows to be generated.
 
 use std::time::Duration;
 
-use matriarch_api::change::log;
+use matriarch_api::change::{database_members, log};
 use matriarch_api::problem::Kind;
 
 use crate::background::Background;
@@ -12,13 +13,22 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs as long as the daemon.
 pub async fn keep(background: Background) {
-    let (mut noted, mut waiting) = (None, None);
+    let (mut noted, mut examined, mut waiting) = (None, None, None);
     loop {
         if waiting.is_none() {
             waiting = tokio::time::timeout(INTERVAL, background.calls.take()).await.ok();
         }
-        let revision = background.view().config.as_ref().map(|config| config.revision);
-        let is_due = background.status().lease.is_some() && revision != noted;
+        let (view, leads) = (background.view(), background.status().lease.is_some());
+        let revision = view.config.as_ref().map(|config| config.revision);
+        // Without a standby, strict mode would stop the commits at once.
+        let has_standby = view.sync.as_ref().is_some_and(|sync| !sync.value.standbys.is_empty());
+        if leads && has_standby && revision != examined {
+            match database_members::add_if_generated(&background.dcs, &view).await {
+                Ok(()) => examined = revision,
+                Err(error) => tracing::debug!(%error, "database_members was not added yet"),
+            }
+        }
+        let is_due = leads && revision != noted;
         if waiting.is_none() && !is_due {
             continue;
         }

@@ -11,6 +11,7 @@ use crate::observation::Observation;
 use crate::postgres::RunningPostgres;
 use crate::slots;
 use crate::step::Step;
+use crate::sync::database_members;
 use crate::task::Task;
 
 /// Pause before `history` is written again if the view does not show the last write.
@@ -53,6 +54,7 @@ pub fn maintain(
     if memory.leader.checkpoint_epoch != Some(epoch) && seen.jobs.running.is_none() && !failed {
         steps.push(Step::Begin(Task::Checkpoint));
     }
+    steps.extend(database_members::update(seen, view, running));
     // Slots come last, so that a slot that cannot be created does not block the other steps.
     steps.extend(slots::due_changes(seen, memory));
     steps

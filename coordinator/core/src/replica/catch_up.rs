@@ -159,8 +159,9 @@ pub fn next_step(seen: &Observation, memory: Memory, leader: &NodeName, because:
 pub fn repair_pages(seen: &Observation, memory: &Memory, leader: &NodeName) -> Option<Decision> {
     let ((_, standby), view) = (seen.standby()?, seen.view());
     let is_wanted = seen.me.repair.by_pages && seen.storage.disk.has_repairable_pages;
-    let is_busy =
-        view.open_operation().is_some_and(|open| open.waits_until().is_none()) || view.failover.is_some() || overwrite::other_holder(seen, memory).is_some();
+    let is_busy = view.open_operation().is_some_and(|open| open.waits_until().is_none())
+        || view.failover.is_some()
+        || overwrite::other_holder(seen, memory).is_some();
     let in_backoff =
         memory.failure_in_backoff(seen.now, |task| matches!(task, Task::RepairPages { .. })).is_some();
     let is_possible = standby.streaming && !standby.paused && seen.store.reachable;

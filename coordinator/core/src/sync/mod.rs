@@ -2,6 +2,7 @@
 
 pub mod candidate;
 pub mod client_gate;
+pub(crate) mod database_members;
 pub mod detach;
 pub mod leave;
 pub mod primary;

@@ -20,7 +20,7 @@ use matriarch_services::kubernetes::{
 use serde_json::{Value, json};
 
 use super::generate_config::{
-    DEFAULT_SCOPE, NewMember, count_databases, member, own_host, own_user, prepare_restore,
+    DEFAULT_SCOPE, NewMember, database_members, member, own_host, own_user, prepare_restore,
 };
 use super::new_files::{FileOwner, directories};
 
@@ -174,10 +174,9 @@ fn new_node(args: &ContainerArgs) -> anyhow::Result<NewNode> {
         scope: variable("PATRONI_SCOPE")
             .or(args.statefulset.clone())
             .unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
-        database_members: if args.statefulset.is_some() {
-            voters.len()
-        } else {
-            count_databases(&args.members)
+        database_members: match &args.statefulset {
+            Some(set) => (0..VOTERS).map(|number| format!("{set}-{number}")).collect(),
+            None => database_members(&args.members),
         },
         others: voters.into_iter().filter(|other| *other != host).collect(),
         data_dir: data_dir.unwrap_or_else(|| directories(Some(file), &name).0),

@@ -16,8 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use matriarch_api::sites::{SiteHost, SiteLayout};
 use matriarch_config::{
-    ClusterConfig, NewNode, Passwords, RunningServer, STRICT_MEMBERS, SampleInput, Secret, WITNESS,
-    WITNESS_PASSWORD_FILE,
+    ClusterConfig, NewNode, Passwords, RunningServer, SampleInput, Secret, WITNESS, WITNESS_PASSWORD_FILE,
 };
 use matriarch_postgres::paths::DEFAULT_SOCKET_DIRS;
 use matriarch_postgres::query::{PostgresSession, SessionTimeouts};
@@ -339,9 +338,9 @@ pub(super) fn member(text: &str) -> Result<NewMember, String> {
 const UNKNOWN_SITE: &str =
     "so the only copies of a commit could be lost in one disaster: write NAME=ADDRESS@SITE";
 
-/// The number of members with Postgres.
-pub(super) fn count_databases(members: &[NewMember]) -> usize {
-    members.iter().filter(|member| !member.name.starts_with(WITNESS)).count()
+/// The names of the members with Postgres.
+pub(super) fn database_members(members: &[NewMember]) -> Vec<String> {
+    members.iter().map(|member| member.name.clone()).filter(|name| !name.starts_with(WITNESS)).collect()
 }
 
 /// Refuses members that cannot form a cluster. If they have sites, says what the loss of each one means.
@@ -368,7 +367,7 @@ fn check_members(members: &[NewMember]) -> anyhow::Result<()> {
         let voters: Vec<SiteHost> = members.iter().map(host).collect();
         let document = serde_json::json!({
             "synchronous_mode": "quorum",
-            "synchronous_mode_strict": count_databases(members) >= STRICT_MEMBERS,
+            "database_members": database_members(members),
             "synchronous_cross_site": "prefer_remote",
         });
         let members = voters.iter().filter(|host| !host.name.starts_with(WITNESS)).cloned().collect();
@@ -398,7 +397,7 @@ pub async fn of_new_cluster(
         site: own.site,
         host: own.host,
         others: others.iter().map(|member| member.host.clone()).collect(),
-        database_members: count_databases(&options.members).max(1),
+        database_members: database_members(&options.members),
         bin_dir: bin_dir(),
         data_dir,
         own_dir: own_dir.clone(),

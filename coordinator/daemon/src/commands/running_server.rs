@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use matriarch_config::{AUTHORITY_FILE, NewNode, RunningServer, STRICT_MEMBERS, Secret};
+use matriarch_config::{AUTHORITY_FILE, NewNode, RunningServer, Secret};
 use matriarch_member::settings::source;
 use matriarch_postgres::roles::{
     StoredPassword, {self},
@@ -114,11 +114,6 @@ impl FoundServer {
             "after that, apply its new settings with: matriarchctl restart {} {}",
             node.scope, node.name
         );
-        if node.database_members >= STRICT_MEMBERS {
-            eprintln!(
-                "when the standbys follow it, run: matriarchctl edit-config -s synchronous_mode_strict=true"
-            );
-        }
         (node.data_dir, node.bin_dir) = (self.data_dir, Some(self.bin_dir));
         Ok(())
     }

@@ -240,6 +240,7 @@ impl Node {
             Step::WriteHistory => self.write_history().await?,
             Step::WriteSync { sync, guard } => self.write_sync(Some(sync), *guard).await?,
             Step::DeleteSync { guard } => self.write_sync(None, Some(*guard)).await?,
+            Step::WriteDatabaseMembers { names, guard } => self.write_database_members(names, *guard).await?,
             Step::SetStandbyNames(names) => self.set_standby_names(names).await?,
             Step::TerminateWalSenders(pids) => self.terminate_walsenders(pids).await?,
             // `execute` has begun with these.
@@ -252,7 +253,8 @@ impl Node {
                 self.postgres.final_status = status.inspect_err(log).ok();
             }
             Step::LockOverwrite { guard } => {
-                let locked = self.store.dcs.write_overwrite_lock(Some(&self.config.settings.node.name), *guard);
+                let locked =
+                    self.store.dcs.write_overwrite_lock(Some(&self.config.settings.node.name), *guard);
                 anyhow::ensure!(locked.await?, "another member was faster: looking again");
             }
             Step::UnlockOverwrite { guard } => drop(self.store.dcs.write_overwrite_lock(None, *guard).await?),

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use matriarch_api::change::{ChangeError, database_members};
 use matriarch_core::SyncWrites;
 use matriarch_core::sync::detach::{
     WalReceiverState, WalSource, {self},
@@ -36,6 +37,23 @@ fn receiver_state(receiver: &WalReceiverRow) -> WalReceiverState<'_> {
 }
 
 impl Node {
+    /// Writes `database_members`. If the settings have changed since the decision, the next cycle reads them.
+    pub(super) async fn write_database_members(
+        &mut self,
+        names: &std::collections::BTreeSet<String>,
+        guard: Revision,
+    ) -> anyhow::Result<()> {
+        let view = self.store.watched.borrow().view.clone().unwrap_or_default();
+        let in_force = &self.config.settings.cluster.document;
+        if !view.config.as_ref().is_some_and(|config| config.revision == guard && config.value == *in_force) {
+            return Ok(());
+        }
+        match database_members::write(&self.store.dcs, &view, names).await {
+            Err(ChangeError::Conflict) => Ok(()),
+            written => Ok(written?),
+        }
+    }
+
     /// Epoch of the only leader that this standby replicates from. 0 if it may still replicate from
     /// an older leader.
     pub(crate) fn replicates_from_epoch(
