@@ -11,7 +11,7 @@ use core::sync::atomic::{AtomicBool, AtomicPtr};
 
 use crate::libc::{SIG_BLOCK, SIG_UNBLOCK, SIGINT, SignalSet, sigprocmask};
 use crate::postgres::{self, Opaque, ProcessUtility, ProcessUtility13, QueryCancelPending};
-use crate::read_lease;
+use crate::{moved_slot, read_lease};
 
 static CANCEL_SIGNAL: SignalSet = {
     let mut bits = [0; 16];
@@ -58,10 +58,7 @@ pub fn hold_cancels() {
     if IS_HOLDING.load(Relaxed) {
         return;
     }
-    if postgres::InterruptPending.load(SeqCst) != 0 {
-        // SAFETY: nothing is committed yet, so Postgres may raise an error here.
-        unsafe { postgres::ProcessInterrupts() };
-    }
+    moved_slot::check_for_interrupts();
     sigprocmask(SIG_BLOCK, &CANCEL_SIGNAL, None);
     WAS_PENDING.store(QueryCancelPending.swap(0, SeqCst) != 0, Relaxed);
     IS_HOLDING.store(true, Relaxed);

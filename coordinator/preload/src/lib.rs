@@ -7,14 +7,17 @@
 #![allow(unsafe_code, reason = "every call goes to Postgres or to the C library")]
 
 mod commit_wait;
+mod confirmed_wal;
 mod consumers;
 mod damage;
 #[allow(dead_code, reason = "one field is for the daemon")]
 mod lease_page;
 mod libc;
 mod magic;
+mod moved_slot;
 mod output;
 mod parameters;
+mod polls;
 mod postgres;
 mod read_lease;
 mod shared_page;
@@ -28,7 +31,9 @@ pub extern "C" fn _PG_init() {
     shared_page::init();
     commit_wait::init();
     damage::init();
+    moved_slot::init();
     output::init();
+    polls::init();
     read_lease::init();
     subscriptions::init();
 }

@@ -15,6 +15,8 @@ const O_NONBLOCK: c_int = 0x800;
 const O_NOFOLLOW: c_int = if cfg!(target_arch = "x86_64") { 0x2_0000 } else { 0x8000 };
 const AT_EMPTY_PATH: c_int = 0x1000;
 const STATX_BASIC_STATS: u32 = 0x7ff;
+const POLLRDHUP: i16 = 0x2000;
+const PROT_READ: c_int = 1;
 const PROT_READ_WRITE: c_int = 3;
 const MAP_SHARED: c_int = 1;
 const MAP_FIXED: c_int = 0x10;
@@ -38,6 +40,14 @@ struct FileStatus {
     rest: [u64; 26],
 }
 
+/// `struct pollfd`.
+#[repr(C)]
+struct Polled {
+    file: c_int,
+    events: i16,
+    seen: i16,
+}
+
 /// `sigset_t`. Signal `n` is bit `n - 1`.
 #[repr(C)]
 pub struct SignalSet(pub [u64; 16]);
@@ -49,6 +59,9 @@ unsafe extern "C" {
     pub safe fn sigprocmask(how: c_int, set: &SignalSet, before: Option<&mut SignalSet>) -> c_int;
     safe fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int;
     safe fn geteuid() -> u32;
+    safe fn getpagesize() -> u32;
+    fn poll(files: &mut Polled, count: u64, milliseconds: c_int) -> c_int;
+    fn mprotect(at: *mut c_void, length: usize, access: c_int) -> c_int;
     fn syscall(number: c_long, ...) -> c_long;
     fn open(path: *const c_char, flags: c_int, ...) -> c_int;
     fn close(file: c_int) -> c_int;
@@ -82,6 +95,32 @@ pub fn wait_for_change(futex: &AtomicU32, value: u32, nanoseconds: u64) -> bool 
     // SAFETY: the addresses are those of a futex and of a time.
     unsafe { syscall(SYS_FUTEX, futex.as_ptr(), FUTEX_WAIT, value, &raw const limit) };
     futex.load(core::sync::atomic::Ordering::SeqCst) != value
+}
+
+/// Returns true if the other side has closed this socket.
+pub fn is_closed_by_peer(file: c_int) -> bool {
+    // SAFETY: there is one entry.
+    unsafe { poll(&mut Polled { file, events: POLLRDHUP, seen: 0 }, 1, 0) > 0 }
+}
+
+/// Writes a field of a constant table. Returns false if the system forbids that.
+///
+/// # Safety
+/// `field` is in `table`, and within one page.
+pub unsafe fn overwrite_constant<E, T>(table: *mut [E], field: *mut T, value: T) -> bool {
+    let size = getpagesize() as usize;
+    let page = field.cast::<c_void>().map_addr(|at| at & !(size - 1));
+    // SAFETY: the page is mapped. It stays writable if it may also have variables.
+    unsafe {
+        if mprotect(page, size, PROT_READ_WRITE) != 0 {
+            return false;
+        }
+        field.write_volatile(value);
+        if table.addr() <= page.addr() && page.addr() + size <= table.addr() + table.len() * size_of::<E>() {
+            mprotect(page, size, PROT_READ);
+        }
+    }
+    true
 }
 
 /// Maps a `T` at the start of a file, unless another user may have put that file there.

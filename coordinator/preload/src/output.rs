@@ -7,12 +7,12 @@ use core::sync::atomic::AtomicPtr;
 use core::sync::atomic::Ordering::Relaxed;
 
 use crate::postgres::{self, CommMethods, Opaque};
-use crate::{consumers, read_lease};
+use crate::{consumers, moved_slot, read_lease};
 
 /// The types of three messages.
 const COPY_DATA: c_char = b'd' as c_char;
-const DATA_ROW: c_char = b'D' as c_char;
 const ERROR_RESPONSE: c_char = b'E' as c_char;
+const READY_FOR_QUERY: c_char = b'Z' as c_char;
 
 /// The output functions of Postgres, or null while they are not wrapped.
 static ORIGINAL: AtomicPtr<CommMethods> = AtomicPtr::new(null_mut());
@@ -48,7 +48,7 @@ extern "C" fn on_transaction_event(_: c_uint, _: Opaque) {
 
 unsafe extern "C" fn putmessage(kind: c_char, body: *const u8, length: usize) -> c_int {
     match kind {
-        DATA_ROW | COPY_DATA => consumers::before_row(),
+        READY_FOR_QUERY => moved_slot::end_answer(),
         // SAFETY: Postgres passes a message of this length, and an error is never empty.
         ERROR_RESPONSE => read_lease::before_error(unsafe { from_raw_parts(body, length) }),
         _ => {}

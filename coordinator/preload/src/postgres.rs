@@ -1,9 +1,8 @@
 //! The symbols of Postgres that are used. Each is the same in versions 13 to 19, unless its comment says otherwise.
 //! Check all of them against the headers before a version is added to `magic::NEWEST`.
 
-use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
-use core::ops::RangeInclusive;
-use core::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU32};
+use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
+use core::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU32, AtomicU64};
 
 /// A pointer to a structure of Postgres. Its fields differ between versions, so it is only passed on.
 pub type Opaque = *mut c_void;
@@ -38,11 +37,62 @@ pub type CheckPermissions = unsafe extern "C" fn(usize, usize, usize) -> bool;
 pub type ObjectAccess = unsafe extern "C" fn(c_uint, u32, u32, c_int, Opaque);
 /// A value of `ObjectAccessType`.
 pub const OAT_FUNCTION_EXECUTE: c_uint = 4;
-/// The OIDs of two functions.
+/// The OIDs of built-in functions.
 pub const F_LO_OPEN: u32 = 952;
 pub const F_LOREAD: u32 = 954;
-/// The OIDs of `pg_logical_slot_get_changes` and its three variants.
-pub const DECODING_FUNCTIONS: RangeInclusive<u32> = 3782..=3785;
+pub const F_GET_CHANGES: u32 = 3782;
+pub const F_GET_BINARY_CHANGES: u32 = 3783;
+pub const F_PEEK_CHANGES: u32 = 3784;
+pub const F_PEEK_BINARY_CHANGES: u32 = 3785;
+pub const F_SLOT_ADVANCE: u32 = 3878;
+
+/// The value of an argument or of a result.
+pub type Datum = u64;
+/// `PGFunction`.
+pub type Function = unsafe extern "C" fn(*mut Call) -> Datum;
+
+/// `FmgrBuiltin`.
+#[repr(C)]
+pub struct Builtin {
+    pub oid: u32,
+    flags: u32,
+    name: *const c_char,
+    pub function: Function,
+}
+
+/// `NullableDatum`.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Nullable {
+    pub value: Datum,
+    pub is_null: bool,
+}
+
+/// The start of `FunctionCallInfoBaseData`, for a function that decodes a slot.
+#[repr(C)]
+pub struct Call {
+    before_arguments: [u64; 4],
+    slot: Nullable,
+    pub upto_lsn: Nullable,
+}
+
+/// The start of `WalSndCtlData`: what the synchronous standbys have confirmed.
+#[repr(C)]
+pub struct WalSenders {
+    queues: [AtomicU64; 6],
+    written: AtomicU64,
+    pub flushed: AtomicU64,
+    applied: AtomicU64,
+    /// `sync_standbys_status`, which is 0 until the checkpointer has set it. Before, `sync_standbys_defined`.
+    pub status: AtomicU8,
+}
+/// A bit of that status.
+pub const SYNC_STANDBY_DEFINED: u8 = 2;
+
+/// Arguments of `WaitLatch`.
+const WL_TIMEOUT: c_int = 8;
+const WL_EXIT_ON_PM_DEATH: c_int = 32;
+const PG_WAIT_EXTENSION: u32 = 0x0700_0000;
 
 /// `emit_log_hook_type`.
 pub type EmitLog = unsafe extern "C" fn(Opaque);
@@ -79,6 +129,21 @@ unsafe extern "C" {
     /// An `EmitLog`, or null.
     pub safe static emit_log_hook: AtomicPtr<c_void>;
 
+    pub safe static WalSndCtl: AtomicPtr<WalSenders>;
+    pub safe static wal_segment_size: AtomicU32;
+    safe static MyLatch: AtomicPtr<c_void>;
+    /// The first of `fmgr_nbuiltins` entries, in memory that cannot be written.
+    pub static mut fmgr_builtins: [Builtin; 0];
+    pub safe static fmgr_nbuiltins: u32;
+
+    pub fn pg_logical_slot_get_changes(call: *mut Call) -> Datum;
+    pub fn pg_logical_slot_get_binary_changes(call: *mut Call) -> Datum;
+    pub fn pg_logical_slot_peek_changes(call: *mut Call) -> Datum;
+    pub fn pg_logical_slot_peek_binary_changes(call: *mut Call) -> Datum;
+    pub safe fn RecoveryInProgress() -> bool;
+    pub safe fn GetXLogInsertRecPtr() -> u64;
+    pub fn XLogFlush(position: u64);
+    fn WaitLatch(latch: Opaque, events: c_int, milliseconds: c_long, wait_event: u32) -> c_int;
     /// Has the type of the hook.
     pub fn standard_ProcessUtility();
     pub fn ProcessInterrupts();
@@ -131,10 +196,22 @@ pub fn with_parameter<T>(name: &CStr, read: impl FnOnce(&CStr) -> T) -> Option<T
     (!value.is_null()).then(|| read(unsafe { CStr::from_ptr(value) }))
 }
 
+/// Returns `server_version_num`, or 0 if it cannot be read.
+pub fn version() -> c_int {
+    let number = with_parameter(c"server_version_num", |text| text.to_str().ok()?.parse::<c_int>().ok());
+    number.flatten().unwrap_or_default()
+}
+
 /// Returns the major version of the server, or 0 if it cannot be read.
 pub fn major_version() -> c_int {
-    let number = with_parameter(c"server_version_num", |text| text.to_str().ok()?.parse::<c_int>().ok());
-    number.flatten().unwrap_or_default() / 10_000
+    version() / 10_000
+}
+
+/// Sleeps, with the wait event `Extension`.
+pub fn sleep(milliseconds: c_long) {
+    let latch = MyLatch.load(core::sync::atomic::Ordering::Relaxed);
+    // SAFETY: each process has a latch.
+    unsafe { WaitLatch(latch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, milliseconds, PG_WAIT_EXTENSION) };
 }
 
 /// `MAKE_SQLSTATE`: each character has six bits, the first one the lowest.

@@ -9,7 +9,7 @@ use core::sync::atomic::AtomicPtr;
 use core::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::postgres::{self, CheckPermissions, ObjectAccess, Opaque, PGC_USERSET};
-use crate::{consumers, libc, shared_page};
+use crate::{libc, moved_slot, shared_page};
 
 /// Time between two checks for interrupts, in nanoseconds. A signal also ends the wait.
 const WAIT_STEP: u64 = 100_000_000;
@@ -72,8 +72,9 @@ unsafe extern "C" fn before_access(
 ) {
     match (access, object) {
         (postgres::OAT_FUNCTION_EXECUTE, postgres::F_LO_OPEN | postgres::F_LOREAD) => wait_for_lease(),
-        (postgres::OAT_FUNCTION_EXECUTE, _) if postgres::DECODING_FUNCTIONS.contains(&object) => {
-            consumers::before_decoding_function();
+        (postgres::OAT_FUNCTION_EXECUTE, postgres::F_SLOT_ADVANCE) => {
+            wait_for_lease();
+            moved_slot::note();
         }
         _ => {}
     }
@@ -95,9 +96,11 @@ pub fn before_error(message: &[u8]) {
 }
 
 /// Returns when the lease covers the arrival of this statement. So a slow network delays it by one round trip.
+///
+/// A statement that has moved a slot had the lease at its start. Its triggers and functions do not wait again.
 pub fn wait_for_lease() {
     // SAFETY: the process has one thread.
-    if !unsafe { IS_ON } {
+    if !unsafe { IS_ON } || moved_slot::is_in_answer() {
         return;
     }
     let mut arrived = None;
@@ -127,10 +130,7 @@ pub fn wait_for_lease() {
             // If the file was deleted, the daemon has made another one.
             shared_page::map_file();
         }
-        if postgres::InterruptPending.load(SeqCst) != 0 {
-            // SAFETY: the statement has not begun, so Postgres may raise an error here.
-            unsafe { postgres::ProcessInterrupts() };
-        }
+        moved_slot::check_for_interrupts();
         // Postgres holds interrupts off while it reports an error.
         if postgres::ProcDiePending.load(SeqCst) != 0 {
             postgres::end_session(c"terminating connection due to administrator command");

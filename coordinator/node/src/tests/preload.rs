@@ -1,5 +1,7 @@
 //! Tests the preloaded library inside each installed version of Postgres.
 
+mod polls;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -152,7 +154,8 @@ async fn replicate_logically(node: &TestInstance, admin: &PostgresSession, lease
          'publication_names', 'prices')",
     );
     let release = async {
-        write_until_it_waits("client").await;
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'Extension'";
+        until("the poll", async || cell(admin, waiting).await == "1").await;
         set_standby_names(admin, "").await;
     };
     assert!(!tokio::join!(poll, release).0.unwrap().is_empty());
