@@ -8,6 +8,7 @@ mod commands;
 mod declared;
 pub mod events;
 mod followers;
+mod kept_wal;
 pub mod kubernetes;
 mod monitor;
 mod password_dir;

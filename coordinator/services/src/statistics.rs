@@ -21,12 +21,11 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
 
 use crate::background::Background;
+use crate::kept_wal::KeptWal;
 use crate::runner::{Outcome, Service};
 
 /// Dead rows are read in each database, which needs a connection to each. So read them less often.
 const ROWS_INTERVAL: Duration = Duration::from_secs(600);
-/// The amount of retained WAL below which no alarm is raised, in bytes.
-const MIN_KEPT_WAL: u64 = 128 << 20;
 /// Maximum number of databases in which rows are counted.
 const MAX_DATABASES: usize = 50;
 
@@ -68,6 +67,7 @@ const ROWS: &str = "SELECT pg_catalog.sum(n_live_tup)::int8, pg_catalog.sum(n_de
 #[derive(Debug, Default)]
 pub struct StatisticsReader {
     rows_due: Moment,
+    kept_wal: KeptWal,
 }
 
 impl Service for StatisticsReader {
@@ -81,14 +81,18 @@ impl Service for StatisticsReader {
         if counts_rows {
             self.rows_due = began + ROWS_INTERVAL;
         }
-        let read = Arc::new(with_trend(read(&context, &last, counts_rows).await, &last, &context));
+        let read = Arc::new(with_trend(
+            read(&context, &last, counts_rows, &mut self.kept_wal).await,
+            &last,
+            &context,
+        ));
         background.status.send_modify(|status| Arc::make_mut(status).postgres.statistics = read);
         Ok(Moment::now().until(began + INTERVAL))
     }
 }
 
 /// Reads all values. Values that cannot be read now are left out.
-async fn read(context: &Context, last: &Statistics, counts_rows: bool) -> Statistics {
+async fn read(context: &Context, last: &Statistics, counts_rows: bool, kept_wal: &mut KeptWal) -> Statistics {
     let paths = context.settings.paths.clone();
     let mut files = certificate_files(&context.settings.node);
     if let Some(session) = &context.session
@@ -131,7 +135,7 @@ async fn read(context: &Context, last: &Statistics, counts_rows: bool) -> Statis
     if let Err(error) = read_server(session, &mut stats).await {
         tracing::debug!("statistics of Postgres were not read: {error}");
     }
-    check_kept_wal(context, &stats, last).await;
+    kept_wal.check(context, &stats).await;
     check_overrides(context, session).await;
     if counts_rows {
         stats.rows = read_rows(session, &context.settings.local()).await.unwrap_or_default();
@@ -156,43 +160,6 @@ fn with_trend(stats: Statistics, last: &Statistics, context: &Context) -> Statis
     };
     let earlier = last.trend.iter().copied().filter(|one| (at.saturating_sub(TREND)..at).contains(&one.at));
     Statistics { trend: earlier.chain([sample]).collect(), ..stats }
-}
-
-/// Raises an alarm if WAL that is never given up will fill the disk: that of the archive, or of a slot that is not a
-/// member's.
-async fn check_kept_wal(context: &Context, stats: &Statistics, last: &Statistics) {
-    let wal = context.settings.paths.wal();
-    let Ok(free) = run_blocking(move || matriarch_data_dir::free_space(&wal)).await else { return };
-    let known = &context.view.status.retain_slots;
-    let is_of_member = |slot: &String| {
-        known.contains(slot)
-            || context.view.members.keys().any(|name| matriarch_core::slot_name(name.as_str()) == *slot)
-    };
-    let slots = stats.slots.iter().filter(|(slot, _)| !is_of_member(slot));
-    let slots = slots.map(|(slot, kept)| (*kept, last.slots.get(slot).copied(), format!("the slot {slot}")));
-    let archive = (stats.unarchived_bytes, Some(last.unarchived_bytes), "the archive".to_owned());
-    let cause = slots.chain([archive]).max().and_then(|(kept, before, holder)| {
-        let before = if last.trend.is_empty() { None } else { before };
-        let left = time_left(kept, before, free)?;
-        Some(format!("{} MB of WAL are kept for {holder}, and {left}", kept >> 20))
-    });
-    let way_out = "correct the archive, or let the slot's consumer catch up; see Troubleshooting: The disk is filling up";
-    context.problems.note(Kind::KeptWal, cause, way_out);
-}
-
-/// Says how long the free space lasts, if the kept WAL has taken a tenth of it. `before` is from the last reading. All
-/// are in bytes.
-fn time_left(kept: u64, before: Option<u64>, free: u64) -> Option<String> {
-    if kept < MIN_KEPT_WAL || kept < free / 10 {
-        return None;
-    }
-    Some(match before.filter(|before| *before < kept) {
-        Some(before) => {
-            let hours = free as f64 / (kept - before) as f64 * INTERVAL.as_secs_f64() / 3600.0;
-            format!("the disk will be full in {hours:.1} hours")
-        }
-        None => format!("{} MB are free", free >> 20),
-    })
 }
 
 /// Reports values of `ALTER SYSTEM` that override the settings. They are on this member only, so they surprise after a

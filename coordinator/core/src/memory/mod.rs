@@ -155,6 +155,7 @@ impl Memory {
             election: ElectionMemory { former_members, ..ElectionMemory::default() },
             sync: SyncMemory { replaced_record: self.sync.replaced_record.clone(), ..SyncMemory::default() },
             fitness: self.fitness.persistent(),
+            slots: self.slots.persistent(),
             overwrite: self.overwrite.persistent(),
             operation: OperationMemory { ended: self.operation.ended, phase: None },
             ..Memory::default()

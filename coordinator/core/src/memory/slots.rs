@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
-use matriarch_dcs::{Lsn, Moment, Timeline};
+use matriarch_dcs::{Moment, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// What this node remembers of its replication slots.
@@ -13,16 +13,23 @@ pub struct SlotMemory {
     pub updated_at: Option<Moment>,
     /// Configured slots that existed on this primary. If one is missing now, a person dropped it.
     pub existed: BTreeSet<String>,
-    /// When each local slot was last in use, or first seen.
-    pub last_used: BTreeMap<String, Moment>,
-    /// The confirmed position of each local logical slot. A consumer that polls with SQL shows only in its changes.
+    /// The local slots that are no user's, such as those of members, each with its last use since the daemon began.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub confirmed: BTreeMap<String, Lsn>,
-    /// The local copies of slots that consumers have created, each with the timeline of the last leader that had it.
+    pub own: BTreeMap<String, Option<Moment>>,
+    /// The local copies of the leader's slots, each with the timeline of the last leader that had the original.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub copies: BTreeMap<String, Timeline>,
     /// Slots of the settings or of consumers that are missing here, and since when.
     pub missing_since: BTreeMap<String, Moment>,
     /// When each member was last seen, by its slot name (`member_slots_ttl`).
     pub members_last_seen: BTreeMap<String, Moment>,
+}
+
+impl SlotMemory {
+    /// Returns the part that survives a daemon restart. Without it, these slots would count as users' and stay.
+    #[must_use]
+    pub fn persistent(&self) -> Self {
+        let own = self.own.keys().map(|name| (name.clone(), None)).collect();
+        Self { own, copies: self.copies.clone(), ..Self::default() }
+    }
 }

@@ -23,11 +23,15 @@ fn is_too_much(seen: &Observation, from: Lsn, until: Option<Lsn>) -> bool {
     })
 }
 
+/// True for the slot from which the partner cluster streams.
+pub fn is_of_partner(seen: &Observation, name: &str) -> bool {
+    (seen.settings.partner_cluster.as_ref())
+        .is_some_and(|partner| name == PARTNER_SLOT || partner.primary_slot_name.as_deref() == Some(name))
+}
+
 /// A slot that the operator has named has no budget, because only its consumer knows what a gap would cost.
 fn is_ours(seen: &Observation, name: &str) -> bool {
-    let is_of_partner = (seen.settings.partner_cluster.as_ref())
-        .is_some_and(|partner| name == PARTNER_SLOT || partner.primary_slot_name.as_deref() == Some(name));
-    is_of_partner || !seen.settings.slots.permanent.contains_key(name)
+    is_of_partner(seen, name) || !seen.settings.slots.permanent.contains_key(name)
 }
 
 /// True if the slot of a member or of the partner cluster must go, even while it is in use.

@@ -4,6 +4,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use matriarch_config::ClusterConfig;
@@ -13,11 +14,8 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slots::ownership::{has_slot_consumers, is_postgres_own};
-use crate::slots::wanted::is_ignored;
+use crate::slots::wanted::{is_ignored, wanted};
 
-/// The least time for which an unused logical slot stays. Its consumer must be able to reconnect after a failover, also
-/// with `member_slots_ttl: 0`.
-const MIN_UNUSED_TIME: Duration = Duration::from_secs(30 * 60);
 /// Every second standby waits this long before it restarts for a copy, so that the others confirm the commits
 /// meanwhile.
 const SECOND_TURN: Duration = Duration::from_secs(3);
@@ -49,11 +47,6 @@ pub fn consumer_slots<'a>(
         .collect()
 }
 
-/// Returns how long a slot stays that nothing uses, and that neither a member nor the settings name.
-pub fn unused_time(seen: &Observation, slot: &ReplicationSlot) -> Duration {
-    seen.settings.slots.member_ttl.max(if slot.physical { Duration::ZERO } else { MIN_UNUSED_TIME })
-}
-
 /// Returns how long this standby waits before it copies a new slot.
 pub fn copy_delay(seen: &Observation, view: &ClusterView) -> Duration {
     let is_standby = |name: &&_| view.leader.as_ref().is_none_or(|leader| leader.name != **name);
@@ -61,24 +54,37 @@ pub fn copy_delay(seen: &Observation, view: &ClusterView) -> Duration {
     if place.is_some_and(|place| place % 2 == 1) { SECOND_TURN } else { Duration::ZERO }
 }
 
-/// Notes which local slots are copies. They count as used, because they are needed right after a promotion.
+/// Notes which local slots are copies of the leader's.
 pub fn note_copies(seen: &Observation, memory: &mut Memory, view: &ClusterView, running: &RunningPostgres) {
     let is_here = |name: &String| running.slots.iter().any(|slot| slot.name == *name);
     if has_slot_consumers(seen, running) {
         return memory.slots.copies.clear();
     }
     memory.slots.copies.retain(|name, _| is_here(name));
-    for name in view.status.consumer_slots.keys().filter(|name| is_here(name)) {
-        memory.slots.last_used.insert(name.clone(), seen.now);
-        memory.slots.copies.extend(publisher(view).map(|timeline| (name.clone(), timeline)));
+    let wanted = wanted(seen, memory, view).into_iter().filter(|(_, slot)| slot.permanent);
+    let names: Vec<String> = wanted.map(|(name, _)| name.into_owned()).collect();
+    for name in names.into_iter().filter(|name| is_here(name) && view.status.slots.contains_key(name)) {
+        memory.slots.copies.insert(name, publisher(view).unwrap_or_default());
     }
 }
 
-/// True if the leader that had the original of this copy has it no longer. If a new leader never had the slot, the copy
-/// may be the last one.
-pub fn is_original_gone(memory: &Memory, view: &ClusterView, name: &str) -> bool {
-    let is_same_leader = memory.slots.copies.get(name).is_some_and(|then| Some(*then) == publisher(view));
-    is_same_leader && !view.status.slots.contains_key(name)
+/// True if a copy that is no longer wanted has nothing that a consumer needs: the leader has the original, or has
+/// dropped it. If a new leader never had a logical slot, the copy may be the last one.
+pub fn is_spare_copy(
+    seen: &Observation,
+    memory: &Memory,
+    view: &ClusterView,
+    slot: &ReplicationSlot,
+) -> bool {
+    let Some(then) = memory.slots.copies.get(&slot.name) else { return false };
+    if !slot.physical && !view.status.slots.contains_key(&slot.name) {
+        return Some(*then) == publisher(view);
+    }
+    // A logical slot that has left the settings is wanted again as soon as the leader lists it as a consumer's.
+    slot.physical
+        || seen.settings.standby_cluster.is_some()
+        || seen.settings.slots.permanent.contains_key(&slot.name)
+        || view.status.consumer_slots.contains_key(&slot.name)
 }
 
 /// Returns the timeline of the primary that has written the status.

@@ -1,5 +1,5 @@
 //! Replication slots of the local server: decides which to create, advance, copy and drop (as in
-//! Patroni). Drops no slot in pause, or while the data from the store is incomplete.
+//! Patroni). Drops no slot of a user, and none in pause or while the data from the store is incomplete.
 
 mod budget;
 mod consumer_slots;
@@ -232,20 +232,12 @@ pub fn left_behind_text(candidate: &str, slots: &[String]) -> String {
     )
 }
 
-/// Records which slots exist, when each was last used, and since when a standby lacks one.
+/// Records which slots exist, whose they are, and since when a standby lacks one.
 fn update_memory(seen: &Observation, memory: &mut Memory) {
     let Some(running) = &seen.postgres.running else { return };
     let here = |name: &str| running.slots.iter().any(|slot| slot.name == name);
-    memory.slots.last_used.retain(|name, _| here(name));
-    memory.slots.confirmed.retain(|name, _| here(name));
-    for slot in &running.slots {
-        let has_moved =
-            slot.confirmed.is_some_and(|at| memory.slots.confirmed.insert(slot.name.clone(), at) != Some(at));
-        if slot.active || has_moved || !memory.slots.last_used.contains_key(&slot.name) {
-            memory.slots.last_used.insert(slot.name.clone(), seen.now);
-        }
-    }
     let view = seen.view();
+    ownership::note_own(seen, memory, &view, running);
     consumer_slots::note_copies(seen, memory, &view, running);
     let is_wanted = |name: &String| {
         seen.settings.slots.permanent.contains_key(name) || view.status.consumer_slots.contains_key(name)
@@ -267,8 +259,8 @@ fn update_memory(seen: &Observation, memory: &mut Memory) {
     }
 }
 
-/// Returns why a slot can be dropped that neither a member nor the settings name. A recently used
-/// slot is kept for a while, because its consumer may only have lost the connection.
+/// Returns why a slot can be dropped that neither a member nor the settings name. That of a user stays, however long
+/// its consumer is away.
 fn reason_to_drop(
     seen: &Observation,
     memory: &Memory,
@@ -283,11 +275,9 @@ fn reason_to_drop(
     if is_synced_copy(slot, running) || (has_consumers && is_postgres_own(&slot.name)) {
         return None;
     }
-    if !has_consumers && consumer_slots::is_original_gone(memory, view, &slot.name) {
-        return Some(SlotDropReason::OriginalGone);
-    }
-    if slot.failover && (has_consumers || running.syncs_slots) {
-        return None;
+    if !has_consumers && consumer_slots::is_spare_copy(seen, memory, view, slot) {
+        let has_original = slot.physical || view.status.slots.contains_key(&slot.name);
+        return Some(if has_original { SlotDropReason::Unknown } else { SlotDropReason::OriginalGone });
     }
     // The settings name it for a standby cluster and this is none, or the other way round.
     let other_kind = matches!(
@@ -297,8 +287,8 @@ fn reason_to_drop(
     if other_kind || is_member_slot(view, slot) {
         return Some(SlotDropReason::Unknown);
     }
-    let used = memory.slots.last_used.get(&slot.name)?;
-    (seen.now.since(*used) >= consumer_slots::unused_time(seen, slot)).then_some(SlotDropReason::Unknown)
+    let used = (*memory.slots.own.get(&slot.name)?)?;
+    (seen.now.since(used) >= seen.settings.slots.member_ttl).then_some(SlotDropReason::Unknown)
 }
 
 /// Returns a drop if the slot has the right name but cannot be used; it is then created again. A

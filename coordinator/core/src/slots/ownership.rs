@@ -1,4 +1,4 @@
-//! Finds the owner of a replication slot: a member, the settings, or Postgres itself.
+//! Finds the owner of a replication slot: a member, the settings, Postgres itself, or else a user.
 
 use matriarch_dcs::ClusterView;
 
@@ -6,6 +6,7 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slot_name;
+use crate::slots::budget::is_of_partner;
 
 /// True if clients use the slots of this server. On other servers they are copies of the leader's
 /// slots.
@@ -51,6 +52,25 @@ pub fn is_member_slot(view: &ClusterView, slot: &ReplicationSlot) -> bool {
             .keys()
             .chain(view.removed.keys())
             .any(|member| slot_name(member.as_str()) == slot.name)
+}
+
+/// Notes the local slots that are no user's, while that is still known, and when each was last used.
+pub fn note_own(seen: &Observation, memory: &mut Memory, view: &ClusterView, running: &RunningPostgres) {
+    let own = &mut memory.slots.own;
+    own.retain(|name, _| running.slots.iter().any(|slot| slot.name == *name));
+    for slot in &running.slots {
+        let name = &slot.name;
+        let is_declared = seen.settings.slots.permanent.contains_key(name);
+        let is_of_member = is_member_slot(view, slot) || view.status.retain_slots.contains(name);
+        if is_postgres_own(name) || slot.physical && (is_of_member || is_of_partner(seen, name)) {
+            own.entry(name.clone()).or_default();
+        } else if is_declared {
+            own.remove(name);
+        }
+        if let Some(used) = own.get_mut(name).filter(|used| slot.active || used.is_none()) {
+            *used = Some(seen.now);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Finds replication slots that need the operator: their consumers cannot continue, or the slot
-//! will be dropped.
+//! Finds replication slots that need the operator: their consumers cannot continue, now or after a failover.
 
 use alloc::format;
 use alloc::string::String;
@@ -12,10 +11,8 @@ use crate::memory::Memory;
 use crate::observation::Observation;
 use crate::postgres::{ReplicationSlot, RunningPostgres};
 use crate::slot_name;
-use crate::slots::consumer_slots::{is_original_gone, unused_time};
-use crate::slots::ownership::{
-    has_slot_consumers, is_member_slot, is_postgres_own, is_synced_copy, was_lost_in_failover,
-};
+use crate::slots::consumer_slots::is_spare_copy;
+use crate::slots::ownership::{has_slot_consumers, is_synced_copy, was_lost_in_failover};
 use crate::slots::wanted::{SlotKind, WantedSlot, is_ignored, wanted};
 
 /// A slot that needs the operator.
@@ -27,15 +24,12 @@ pub struct SlotProblem {
     pub cause: String,
     /// What the operator can do.
     pub way_out: String,
-    /// True if the consumer cannot continue now or after a failover. False if the slot will only be
-    /// dropped.
-    pub stops: bool,
     /// True if the problem cannot end by itself, so that it is shown at once.
     pub is_alarm: bool,
 }
 
 fn problem(slot: &str, cause: String, way_out: String) -> SlotProblem {
-    SlotProblem { slot: String::from(slot), cause, way_out, stops: true, is_alarm: false }
+    SlotProblem { slot: String::from(slot), cause, way_out, is_alarm: false }
 }
 
 /// Returns the slots that need the operator.
@@ -58,8 +52,14 @@ pub fn problems(seen: &Observation, memory: &Memory) -> Vec<SlotProblem> {
         }
     }
     let unknown = running.slots.iter().filter(|slot| !wanted.contains_key(slot.name.as_str()));
-    let unknown = unknown.filter(|slot| !is_original_gone(memory, view, &slot.name));
-    found.extend(unknown.filter_map(|slot| unconfigured_slot(seen, view, running, slot, in_use_here)));
+    let last = unknown.filter(|slot| !in_use_here && is_last_copy(seen, memory, view, running, slot));
+    found.extend(last.map(|ReplicationSlot { name, .. }| {
+        let way_out = format!(
+            "switch over to this member, or drop the slot here if nothing reads it any more (SELECT \
+             pg_drop_replication_slot('{name}'))"
+        );
+        problem(name, String::from("the leader lacks the slot, and only this member has it"), way_out)
+    }));
     found
 }
 
@@ -139,36 +139,18 @@ fn unusable_slot(wanted: &WantedSlot, slot: &ReplicationSlot) -> Option<SlotProb
     })
 }
 
-/// Reports a slot that the settings do not name: it will be dropped, or it is the last copy of a
-/// slot that the leader lacks.
-fn unconfigured_slot(
+/// True if this standby has a slot from an earlier leader, and the present one lacks it.
+fn is_last_copy(
     seen: &Observation,
+    memory: &Memory,
     view: &ClusterView,
     running: &RunningPostgres,
     slot: &ReplicationSlot,
-    in_use_here: bool,
-) -> Option<SlotProblem> {
-    let name = &slot.name;
-    if slot.active || is_ignored(slot, &seen.settings.slots.ignored) || is_synced_copy(slot, running) {
-        return None;
-    }
-    if slot.failover {
-        let is_last_copy = !in_use_here && !view.status.slots.contains_key(name);
-        return is_last_copy.then(|| {
-            let cause = "the leader lacks the slot, and only this member has it, from when it was the leader";
-            let way_out = "switch back to this member, or drop the slot here if nothing reads it any more";
-            problem(name, String::from(cause), String::from(way_out))
-        });
-    }
-    let kept = view.status.retain_slots.contains(name)
-        || is_member_slot(view, slot)
-        || (in_use_here && is_postgres_own(name));
-    (!kept).then(|| {
-        let way_out = format!(
-            "name it there, or it is dropped {} s after it was last used (member_slots_ttl)",
-            unused_time(seen, slot).as_secs()
-        );
-        let cause = String::from("nothing reads it, and neither slots nor ignore_slots names it");
-        SlotProblem { stops: false, ..problem(name, cause, way_out) }
-    })
+) -> bool {
+    (slot.failover || memory.slots.copies.contains_key(&slot.name))
+        && !slot.active
+        && !view.status.slots.contains_key(&slot.name)
+        && !is_spare_copy(seen, memory, view, slot)
+        && !is_ignored(slot, &seen.settings.slots.ignored)
+        && !is_synced_copy(slot, running)
 }

@@ -49,11 +49,10 @@ fn standby(status: StatusRecord, slots: Vec<ReplicationSlot>) -> Observation {
     sample::standby(settings, view(status), slots)
 }
 
-/// Nothing has used any slot for two hours, and `app` is missing for as long.
+/// `app` and `sub` are missing for two hours.
 fn memory() -> Memory {
     let mut memory = Memory::default();
     for name in ["app", "sub"] {
-        memory.slots.last_used.insert(name.to_string(), Moment(0));
         memory.slots.missing_since.insert(name.to_string(), Moment(0));
     }
     memory
@@ -169,7 +168,42 @@ fn a_copy_ends_with_the_slot_of_its_consumer_but_not_with_a_failover() {
     }
     assert_eq!(at(101, consumer_status(1, false)), dropped(SlotDropReason::OriginalGone));
     assert_eq!(at(101, consumer_status(2, false)), None, "the new leader never had it");
-    assert_eq!(at(130, consumer_status(2, false)), dropped(SlotDropReason::Unknown));
+    assert_eq!(at(100_000, consumer_status(2, false)), None);
+}
+
+#[test]
+fn time_ends_the_slot_of_a_former_member_but_never_that_of_a_user() {
+    let unsynced = |name| ReplicationSlot { failover: false, ..slot(name) };
+    let physical = |name| ReplicationSlot {
+        physical: true,
+        database: None,
+        plugin: None,
+        confirmed: None,
+        ..unsynced(name)
+    };
+    for is_primary in [true, false] {
+        let seen = |status, days: u64| {
+            let mut seen = standby(status, vec![physical("former"), physical("barman"), unsynced("cdc")]);
+            seen.postgres.running.as_mut().unwrap().standby.take_if(|_| is_primary);
+            seen.now = sample::NOW + Duration::from_secs(days * 86_400);
+            seen
+        };
+        let mut memory = Memory::default();
+        let retained =
+            StatusRecord { retain_slots: ["former".to_string()].into(), ..StatusRecord::default() };
+        update_memory(&seen(retained, 0), &mut memory);
+        // The daemon is away while the leader forgets the member.
+        memory.slots = memory.slots.persistent();
+        let mut dropped = |days| {
+            let seen = seen(StatusRecord::default(), days);
+            update_memory(&seen, &mut memory);
+            let mut all = changes(&seen, &memory);
+            all.retain(|change| matches!(change, SlotChange::Drop(..) | SlotChange::GiveUp(_)));
+            all
+        };
+        assert_eq!(dropped(1), []);
+        assert_eq!(dropped(1000), [SlotChange::Drop("former".to_string(), SlotDropReason::Unknown)]);
+    }
 }
 
 #[test]
@@ -196,7 +230,7 @@ fn two_members_whose_names_give_one_slot_name_are_reported() {
         let mut seen = sample::standby(ClusterConfig::default(), view, Vec::new());
         seen.me.name = sample::name(me);
         let told = problems(&seen, &memory());
-        let names_both = |one: &SlotProblem| one.stops && one.cause.contains(me) && one.cause.contains(other);
+        let names_both = |one: &SlotProblem| one.cause.contains(me) && one.cause.contains(other);
         assert_eq!(told.iter().any(names_both), is_shared, "{told:?}");
     }
 }

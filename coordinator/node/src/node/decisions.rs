@@ -1,6 +1,6 @@
 //! The last decision, and the memory for the next one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use matriarch_api::status::Retrying;
 use matriarch_config::NodeName;
 use matriarch_core::{
     Decision, ElectionMemory, FitnessMemory, KnownStore, MemberProgress, Memory, Obstacle, OperationMemory,
-    PossibleLeaders, Reason, ReplacedSyncRecord, StoreMemory, SyncMemory, Task, is_rejoin,
+    PossibleLeaders, Reason, ReplacedSyncRecord, SlotMemory, StoreMemory, SyncMemory, Task, is_rejoin,
 };
-use matriarch_dcs::Moment;
+use matriarch_dcs::{Moment, Timeline};
 use matriarch_member::log;
 use matriarch_member::log::RateLimit;
 use matriarch_member::problems::summary;
@@ -82,6 +82,12 @@ pub struct MemoryFile {
     /// With which defect this node may lead.
     #[serde(default, skip_serializing_if = "FitnessMemory::is_empty")]
     fitness: FitnessMemory,
+    /// The slots that are no user's.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    own_slots: BTreeSet<String>,
+    /// The copies of the leader's slots.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    copied_slots: BTreeMap<String, Timeline>,
 }
 
 /// Pause between two tries to read the file.
@@ -187,6 +193,11 @@ impl SavedMemory {
             sync: SyncMemory { replaced_record, ..SyncMemory::default() },
             operation: OperationMemory { ended: stored.ended_operation, phase: None },
             fitness: stored.fitness.clone(),
+            slots: SlotMemory {
+                own: stored.own_slots.iter().map(|name| (name.clone(), None)).collect(),
+                copies: stored.copied_slots.clone(),
+                ..SlotMemory::default()
+            },
             ..Memory::default()
         }
     }
@@ -220,6 +231,8 @@ impl SavedMemory {
                 && stored.known == memory.store.known
                 && stored.ended_operation == memory.operation.ended
                 && stored.fitness == memory.fitness.persistent()
+                && stored.own_slots.iter().eq(memory.slots.own.keys())
+                && stored.copied_slots == memory.slots.copies
                 && stored.replaced_record == memory.sync.replaced_record
                 && stored.possible_leaders.names == memory.store.possible_leaders.names
                 && stored.members.iter().eq(members.clone())
@@ -236,6 +249,8 @@ impl SavedMemory {
             possible_leaders: memory.store.possible_leaders.persistent(),
             ended_operation: memory.operation.ended,
             fitness: memory.fitness.persistent(),
+            own_slots: memory.slots.own.keys().cloned().collect(),
+            copied_slots: memory.slots.copies.clone(),
         };
         let file = self.file.clone();
         self.writing.spawn_blocking(move || {

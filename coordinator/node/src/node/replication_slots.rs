@@ -168,9 +168,7 @@ impl Node {
             if !self.postgres.slot_problems.contains(problem) {
                 tracing::warn!("replication slot {}: {}; {}", problem.slot, problem.cause, problem.way_out);
             }
-            if problem.is_alarm || problem.stops {
-                self.problems.report(work_name(problem).because(&problem.cause, &problem.way_out));
-            }
+            self.problems.report(work_name(problem).because(&problem.cause, &problem.way_out));
             if problem.is_alarm {
                 self.problems.escalate(work_name(problem));
             }
