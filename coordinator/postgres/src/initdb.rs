@@ -90,8 +90,8 @@ const DISABLE_LOGGING: [&str; 5] = [
     "SET pgaudit.log TO none",
 ];
 
-/// Creates a role, or changes it if it exists. `attributes` are words such as `SUPERUSER`; `LOGIN`
-/// is added.
+/// Creates a role, or changes it if it exists. `attributes` are words such as `SUPERUSER`. A new role may log
+/// in unless they say otherwise. One that exists keeps what they do not name.
 pub async fn create_or_alter_role(
     session: &PostgresSession,
     name: &str,
@@ -99,9 +99,6 @@ pub async fn create_or_alter_role(
     attributes: &[&str],
 ) -> Result<(), QueryError> {
     let mut options = attributes.join(" ");
-    if !attributes.contains(&"LOGIN") && !attributes.contains(&"NOLOGIN") {
-        options.push_str(" LOGIN");
-    }
     if let Some(password) = password {
         options.push_str(" PASSWORD ");
         options.push_str(&literal(password.reveal()));
@@ -112,13 +109,21 @@ pub async fn create_or_alter_role(
     let known = session
         .simple(&format!("SELECT 1 FROM pg_catalog.pg_authid WHERE rolname = {}", literal(name)))
         .await?;
-    let verb = if known.is_empty() { "CREATE" } else { "ALTER" };
-    let done = session.simple(&format!("{verb} ROLE {} WITH {options}", identifier(name))).await;
+    // The two differ only in the default of `LOGIN`.
+    let verb = if known.is_empty() { "CREATE USER" } else { "ALTER ROLE" };
+    let mut done = session.simple(&format!("{verb} {} WITH {options}", identifier(name))).await;
     for statement in DISABLE_LOGGING {
         let name = statement.split_whitespace().nth(1).unwrap_or_default();
-        session.simple(&format!("RESET {name}")).await?;
+        done = done.and(session.simple(&format!("RESET {name}")).await);
     }
     done.map(drop)
+}
+
+/// Returns true if the role may run all functions that `pg_rewind` needs.
+pub async fn may_rewind(session: &PostgresSession, name: &str) -> Result<bool, QueryError> {
+    let tests =
+        REWIND_FUNCTIONS.map(|it| format!("has_function_privilege({}, '{it}', 'EXECUTE')", literal(name)));
+    Ok(!session.simple(&format!("SELECT 1 WHERE {}", tests.join(" AND "))).await?.is_empty())
 }
 
 /// Allows `pg_rewind` for a role that is not a superuser.

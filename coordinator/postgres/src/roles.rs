@@ -98,7 +98,7 @@ pub async fn open_check_session(
 ) -> anyhow::Result<PostgresSession> {
     let password = matriarch_api::identity::new_secret().context("the system provides no random numbers")?;
     let verifier = scram_secret(&password);
-    let attributes = ["NOSUPERUSER NOCREATEROLE NOCREATEDB NOREPLICATION"];
+    let attributes = ["LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB NOREPLICATION"];
     create_or_alter_role(admin, CHECK_ROLE, Some(&verifier), &attributes).await?;
     let refusing = format!(
         "SELECT current_database() WHERE NOT has_database_privilege('{CHECK_ROLE}', current_database(), 'CONNECT')"

@@ -1,27 +1,33 @@
-//! Keeps the declared roles, databases and extensions in existence, and executes `POST /databases`
+//! Applies declared roles, databases and extensions when their declaration changes, and executes `POST /databases`
 //! (docs/src/operate/databases.md).
 
-use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use matriarch_api::change::log::Author;
 use matriarch_api::change::verdict::StoredChange;
 use matriarch_api::change::{ChangeError, IfIgnored, MERGE_TRIES};
 use matriarch_api::command::CommandReply;
 use matriarch_api::command::databases::{ADD_DATABASE, AddedDatabase, NewDatabase};
 use matriarch_api::problem::Kind;
-use matriarch_config::{Declarations, DeclaredDatabase, PgBouncerVersion, PoolMode, Secret, patch};
+use matriarch_config::{
+    Declarations, DeclaredDatabase, DeclaredRole, PgBouncerVersion, PoolMode, Secret, patch,
+};
 use matriarch_dcs::Moment;
 use matriarch_member::change::RestartBy;
 use matriarch_member::change::trial::{read_password, refuse_own_role};
 use matriarch_member::service::ServiceName;
 use matriarch_member::settings::Settings;
+use matriarch_postgres::declared::{Applier, Findings, PasswordFile, Record, Wanted};
 use matriarch_postgres::roles::StoredPassword;
-use matriarch_postgres::{PostgresSession, declared, run_blocking};
+use matriarch_postgres::{declared, run_blocking};
 use serde_json::json;
+use tokio::sync::Mutex;
 
 use crate::background::Background;
+use crate::declared_differences;
 use crate::runner::{Outcome, Service};
 
 /// How often the settings and the password files are compared with those that were applied.
@@ -33,27 +39,29 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long `POST /databases` waits for the members.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The declarations, with the content of their password files or why that cannot be read.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Wanted {
-    declared: Declarations,
-    passwords: BTreeMap<String, Result<Secret, String>>,
+/// Held while the record is read and written back.
+static RECORD: Mutex<()> = Mutex::const_new(());
+
+/// Blocking.
+fn read_file(file: &Path) -> Result<PasswordFile, String> {
+    let password = read_password(file)?;
+    // A copy can keep the time of the last modification.
+    let changed = file.metadata().map(|it| {
+        Duration::from_secs(it.ctime().unsigned_abs()) + Duration::from_nanos(it.ctime_nsec().unsigned_abs())
+    });
+    Ok(PasswordFile { password, written: changed.unwrap_or_default() })
 }
 
-impl Wanted {
-    async fn read(declared: Declarations) -> Self {
-        let files =
-            declared.roles.clone().into_iter().filter_map(|(name, role)| Some((name, role.password_file?)));
-        let files: Vec<_> = files.collect();
-        let roles: Vec<String> = files.iter().map(|(role, _)| role.clone()).collect();
-        let read = run_blocking(move || {
-            Ok(files.into_iter().map(|(role, file)| (role, read_password(&file))).collect())
-        });
-        let unread =
-            |error: std::io::Error| roles.into_iter().map(|role| (role, Err(error.to_string()))).collect();
-        let passwords = read.await.unwrap_or_else(unread);
-        Self { declared, passwords }
-    }
+async fn with_passwords(declared: Declarations) -> Wanted {
+    let files =
+        declared.roles.clone().into_iter().filter_map(|(name, role)| Some((name, role.password_file?)));
+    let files: Vec<_> = files.collect();
+    let roles: Vec<String> = files.iter().map(|(role, _)| role.clone()).collect();
+    let read =
+        run_blocking(move || Ok(files.into_iter().map(|(role, file)| (role, read_file(&file))).collect()));
+    let unread =
+        |error: std::io::Error| roles.into_iter().map(|role| (role, Err(error.to_string()))).collect();
+    Wanted { declared, passwords: read.await.unwrap_or_else(unread) }
 }
 
 /// The leader applies the declarations. A standby checks its password files, because they count as soon as it leads.
@@ -61,11 +69,11 @@ impl Wanted {
 pub struct DeclaredObjects {
     /// Whether it led at the last comparison with Postgres, and what it compared.
     applied: (bool, Wanted),
-    due: Moment,
+    /// When it compares again. `None` if there is nothing to compare.
+    due: Option<Moment>,
     /// The declarations that a leader has applied last, as far as this member knows.
     created: Declarations,
-    /// The stored password of each role that was found to match its file. Each comparison hashes 4096 times.
-    matching: BTreeMap<String, (StoredPassword, Secret)>,
+    applier: Applier,
 }
 
 impl Service for DeclaredObjects {
@@ -74,31 +82,35 @@ impl Service for DeclaredObjects {
     const TIME_LIMIT: Duration = Duration::MAX;
 
     async fn pass(&mut self, background: &Background) -> Outcome {
-        let (settings, leads) = (background.settings(), background.may_write());
-        let now = (leads, Wanted::read(settings.postgres.declared.clone()).await);
-        if now == self.applied && Moment::now() < self.due {
+        let settings = background.settings();
+        // Settings that cannot be read have no declarations, but have not removed any.
+        let leads = background.may_write()
+            && background.view().config.as_ref().is_some_and(|it| it.value.is_object());
+        let now = (leads, with_passwords(settings.postgres.declared.clone()).await);
+        if now == self.applied && self.due.is_none_or(|due| Moment::now() < due) {
             return Ok(POLL_INTERVAL);
         }
         let applied = match background.status().lease {
-            Some(_) if leads => apply(&settings, &now.1, &self.created).await,
+            Some(_) if leads => apply(&settings, &now.1, &mut self.applier).await,
             Some(_) if settings.cluster.standby_cluster.is_none() => None,
-            _ => Some(Vec::new()),
+            _ => Some(Findings::default()),
         };
         let undeclared = match &applied {
-            Some(problems) => (!problems.is_empty()).then(|| problems.join("; ")),
+            Some(found) => (!found.failures.is_empty()).then(|| found.failures.join("; ")),
             None => (self.created != now.1.declared).then(|| {
                 "the leader creates roles and databases only while it takes writes, and no pause or operation is open".to_owned()
             }),
         };
-        if applied.is_some() {
+        if let Some(found) = &applied {
+            declared_differences::report(&background.problems, &settings, &found.differences);
             self.created.clone_from(&now.1.declared);
         }
-        let is_open = undeclared.is_some();
+        let is_open = undeclared.is_some() || applied.as_ref().map_or(leads, |it| !it.differences.is_empty());
         let state = (now.1.declared.clone(), undeclared);
         if background.declared.send_replace(state.clone()) != state {
             background.refresh.notify_one();
         }
-        let problems = applied.unwrap_or_default();
+        let problems = applied.unwrap_or_default().failures;
         let remedy = matriarch_config::advice(
             "correct that, or change the declaration with matriarchctl edit-config",
             "correct that, or change the values of the chart",
@@ -108,15 +120,15 @@ impl Service for DeclaredObjects {
             (!problems.is_empty()).then(|| problems.join("; ")),
             remedy,
         );
-        let differing =
-            if leads { None } else { differing_password(background, &now.1, &mut self.matching).await };
+        let differing = if leads { None } else { differing_password(background, &now.1).await };
         let pause = if !is_open && differing.is_none() { CHECK_INTERVAL } else { RETRY_DELAY };
         let remedy = matriarch_config::advice(
             "copy the leader's file to this host",
             "check that this pod has mounted the Secret",
         );
         background.problems.note(Kind::ReadDeclaredPasswords, differing, remedy);
-        (self.applied, self.due) = (now, Moment::now() + pause);
+        self.due = (is_open || now.1 != Wanted::default()).then(|| Moment::now() + pause);
+        self.applied = now;
         Ok(POLL_INTERVAL)
     }
 
@@ -126,82 +138,42 @@ impl Service for DeclaredObjects {
     }
 }
 
-/// Creates what is missing. Returns one sentence for each object that has failed, or `None` if Postgres does not
-/// answer.
-async fn apply(settings: &Settings, wanted: &Wanted, earlier: &Declarations) -> Option<Vec<String>> {
-    if wanted.declared == Declarations::default() && *earlier == wanted.declared {
-        return Some(Vec::new());
-    }
-    let server = settings.local();
+/// Returns `None` if Postgres does not answer.
+async fn apply(settings: &Settings, wanted: &Wanted, applier: &mut Applier) -> Option<Findings> {
+    let (server, mut wanted, mut refused) = (settings.local(), wanted.clone(), Vec::new());
+    wanted.declared.roles.retain(|name, _| {
+        refuse_own_role(settings, name).map_err(|why| refused.push(format!("role {name}: {why}"))).is_ok()
+    });
     // The main loop reports a server that does not answer.
     let session = declared::connect(&server).await.ok()?;
-    let mut problems = Vec::new();
-    for (name, role) in &wanted.declared.roles {
-        let had_limit = earlier.roles.get(name).is_some_and(|it| it.connection_limit.is_some());
-        let limit = role.connection_limit.or(had_limit.then_some(-1));
-        if let Err(error) = apply_role(settings, &session, (name, limit), wanted.passwords.get(name)).await {
-            problems.push(format!("role {name}: {error:#}"));
-        }
-    }
-    problems.extend(
-        declared::set_memberships(&session, &wanted.declared).await.err().map(|it| format!("{it:#}")),
-    );
-    for (name, database) in &wanted.declared.databases {
-        let created = declared::create_database(&session, &server, name, database).await;
-        let own = own_roles_in(settings, name);
-        if let Err(error) = created.and(declared::admit_roles(&session, name, database, &own).await) {
-            problems.push(format!("database {name}: {error:#}"));
-        }
-    }
+    let own: Vec<&str> =
+        settings.node.postgresql.roles.by_section().map(|(_, it)| it.username.as_str()).collect();
+    let _turn = RECORD.lock().await;
+    let found = applier.apply((&session, &server), &wanted, &own).await;
+    let mut found =
+        found.unwrap_or_else(|it| Findings { failures: vec![format!("{it:#}")], ..Findings::default() });
+    found.failures.extend(refused);
     // What a stop of the server has interrupted is not a problem of the declarations.
-    session.is_usable().then_some(problems)
+    session.is_usable().then_some(found)
 }
 
-/// Returns the roles with which the members log in to a database. Only the superuser enters any other than
-/// `postgresql.database`.
-fn own_roles_in<'a>(settings: &'a Settings, database: &str) -> Vec<&'a str> {
-    let roles = settings.node.postgresql.roles.by_section().map(|(_, role)| role.username.as_str());
-    if settings.local().database == database { roles.collect() } else { Vec::new() }
-}
-
-async fn apply_role(
-    settings: &Settings,
-    session: &PostgresSession,
-    (role, limit): (&str, Option<i64>),
-    password: Option<&Result<Secret, String>>,
-) -> anyhow::Result<()> {
-    refuse_own_role(settings, role)?;
-    declared::create_role(session, role).await?;
-    if let Some(limit) = limit {
-        declared::limit_connections(session, role, limit).await?;
+/// Returns the first password file of this host that is missing, or differs from the leader's.
+async fn differing_password(background: &Background, wanted: &Wanted) -> Option<String> {
+    if let Some(why) = wanted.passwords.values().find_map(|file| file.as_ref().err()) {
+        return Some(why.clone());
     }
-    match password {
-        Some(Ok(password)) => Ok(declared::set_password(session, role, password).await?),
-        Some(Err(why)) => Err(anyhow!("{why}")),
-        None => Ok(()),
-    }
-}
-
-/// Returns the first password file of this host that is missing, or would change a password after a failover.
-async fn differing_password(
-    background: &Background,
-    wanted: &Wanted,
-    matching: &mut BTreeMap<String, (StoredPassword, Secret)>,
-) -> Option<String> {
-    matching.retain(|role, _| wanted.passwords.contains_key(role));
-    for (role, password) in &wanted.passwords {
-        let password = match password {
-            Ok(password) => password,
-            Err(why) => return Some(why.clone()),
-        };
-        let stored = StoredPassword::read(&*background.session().await?, role).await.ok()?;
-        let Some(pair) = stored.map(|stored| (stored, password.clone())) else { continue };
-        if matching.get(role) != Some(&pair) && !pair.0.is(password.reveal()) {
-            return Some(format!(
-                "its file for {role} has a different password, which would be set if this member led"
-            ));
+    wanted.passwords.first_key_value()?;
+    let session = background.session().await?;
+    let record = Record::read(&session).await.ok()??;
+    for (role, file) in wanted.passwords.iter().filter_map(|(role, file)| Some((role, file.as_ref().ok()?))) {
+        if record.is_last_password(role, &file.password) == Some(false)
+            && StoredPassword::read(&session, role)
+                .await
+                .ok()?
+                .is_some_and(|it| !it.is(file.password.reveal()))
+        {
+            return Some(format!("its file for {role} has a different password than the leader's"));
         }
-        matching.insert(role.clone(), pair);
     }
     None
 }
@@ -276,7 +248,8 @@ async fn try_to_add(
         extensions: request.extensions.clone(),
         ..Default::default()
     };
-    declared::create_database(&session, &server, name, &database).await?;
+    declared::create_database(&session, name, Some(owner)).await?;
+    declared::create_extensions(&server, name, &request.extensions).await?;
     let stored = match is_new {
         true => {
             let mut written = changer.write(&view, (&by, &checked), Vec::new()).await;
@@ -292,7 +265,12 @@ async fn try_to_add(
             StoredChange { revision: config.revision, ..StoredChange::default() }
         }
     };
-    // This command has created the objects itself.
+    // This command has created the objects itself, also in a pause.
+    let roles = [(owner.clone(), DeclaredRole::default())].into();
+    let turn = RECORD.lock().await;
+    declared::note_applied(&session, &Declarations { roles, databases: [(name.clone(), database)].into() })
+        .await?;
+    drop(turn);
     let stored = StoredChange { declares: false, ..stored };
     let verdict = changer.verdict(&view, &stored, (RestartBy::Person, VERDICT_TIMEOUT)).await;
     let keeps_password = file.is_some()

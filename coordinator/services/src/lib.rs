@@ -6,6 +6,7 @@ pub mod backup;
 mod change_log;
 mod commands;
 mod declared;
+mod declared_differences;
 pub mod events;
 mod followers;
 mod kept_wal;

@@ -178,7 +178,7 @@ pub fn read_password(file: &Path) -> Result<Secret, String> {
 pub fn refuse_own_role(settings: &Settings, role: &str) -> anyhow::Result<()> {
     let is_own = settings.node.postgresql.roles.by_section().any(|(_, own)| own.username == role);
     ensure!(
-        !is_own && ![CHECK_ROLE, declared::GRANTOR_ROLE, CONSOLE_USER].contains(&role),
+        !is_own && ![CHECK_ROLE, declared::RECORD_ROLE, declared::GRANTOR_ROLE, CONSOLE_USER].contains(&role),
         "matriarch itself uses the role {role}, so an application needs another one"
     );
     Ok(())

@@ -89,8 +89,13 @@ pub(super) async fn make_superuser(context: &JobContext, server: &ConnectTarget)
         SessionTimeouts { statement_timeout: CREATE_ROLE_TIMEOUT, ..SessionTimeouts::default() },
     )
     .await?;
-    initdb::create_or_alter_role(&session, &superuser.username, superuser.password.as_ref(), &["SUPERUSER"])
-        .await?;
+    initdb::create_or_alter_role(
+        &session,
+        &superuser.username,
+        superuser.password.as_ref(),
+        &["LOGIN SUPERUSER"],
+    )
+    .await?;
     Ok(())
 }
 
@@ -109,7 +114,7 @@ async fn create_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::R
             &session,
             &replication.username,
             replication.password.as_ref(),
-            &["REPLICATION"],
+            &["LOGIN REPLICATION"],
         )
         .await?;
     }
@@ -117,7 +122,8 @@ async fn create_roles(context: &JobContext, server: &ConnectTarget) -> anyhow::R
         postgresql.roles.rewind.as_ref().filter(|rewind| rewind.username != superuser.username)
     {
         if rewind.username != replication.username {
-            initdb::create_or_alter_role(&session, &rewind.username, rewind.password.as_ref(), &[]).await?;
+            initdb::create_or_alter_role(&session, &rewind.username, rewind.password.as_ref(), &["LOGIN"])
+                .await?;
         }
         initdb::grant_rewind(&session, &rewind.username).await?;
     }

@@ -4,6 +4,7 @@
 mod arguments;
 mod catch_up;
 mod data_dir_removal;
+mod declared;
 mod directories;
 mod foreign_servers;
 mod lifecycle;

@@ -66,6 +66,7 @@ pub(super) async fn prepare_accept(settings: &Settings, copy: &ConnectTarget) ->
     let [live, copy] = sessions(settings, copy).await?;
     let sql = format!(
         "SELECT rolname, rolpassword, concat_ws(' ', CASE WHEN rolsuper THEN 'SUPERUSER' ELSE 'NOSUPERUSER' END, \
+         CASE WHEN rolcanlogin THEN 'LOGIN' ELSE 'NOLOGIN' END, \
          CASE WHEN rolreplication THEN 'REPLICATION' ELSE 'NOREPLICATION' END, 'CONNECTION LIMIT', rolconnlimit, \
          'VALID UNTIL', quote_literal(coalesce(rolvaliduntil, 'infinity')), \
          CASE WHEN rolpassword IS NULL THEN 'PASSWORD NULL' END) FROM pg_authid WHERE rolname IN ({})",
@@ -75,7 +76,9 @@ pub(super) async fn prepare_accept(settings: &Settings, copy: &ConnectTarget) ->
         let [Some(name), verifier, Some(attributes)] = row.as_slice() else { continue };
         initdb::create_or_alter_role(&copy, name, verifier.clone().map(Secret::new).as_ref(), &[attributes])
             .await?;
-        if settings.node.postgresql.roles.rewind.as_ref().is_some_and(|rewind| rewind.username == *name) {
+        if settings.node.postgresql.roles.rewind.as_ref().is_some_and(|rewind| rewind.username == *name)
+            && initdb::may_rewind(&live, name).await?
+        {
             initdb::grant_rewind(&copy, name).await?;
         }
     }
