@@ -307,7 +307,7 @@ impl Dcs {
             match Box::pin(store.renew(session.lease(), self.proof(leadership), time_limit)).await {
                 Ok(answer) if answer.held => return Ok(self.note_renewal(session, sent)),
                 // The two requests below find out what has happened.
-                Ok(_) | Err(StoreError::LeaseGone | StoreError::Refused(_)) => {}
+                Ok(_) | Err(StoreError::LeaseGone) => {}
                 Err(error) => return Err(error.into()),
             }
         }

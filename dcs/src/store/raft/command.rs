@@ -34,11 +34,11 @@ pub(crate) enum RaftAction {
     Commit(Txn),
     /// Opens a lease with an ID that the client chose. `ttl` is in milliseconds.
     Grant { lease: i64, ttl: u64 },
-    /// Renews a lease. After [`RaftAction::RenewInMemory`], this is not an entry of the log any more.
+    /// Renews a lease, in memory. Only the logs of older stores have it as an entry.
     Touch { lease: i64 },
     /// Ends a lease. With a generation, only if it was not renewed since then.
     Revoke { lease: i64, generation: Option<u64> },
-    /// From now on, renewals are kept in memory. The first leader of a store writes it.
+    /// Does nothing. Only the logs of older stores have it.
     RenewInMemory,
     /// Allows a new member at this address to join.
     Admit { address: String },

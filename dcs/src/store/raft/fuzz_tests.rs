@@ -137,6 +137,27 @@ proptest! {
 }
 
 #[test]
+fn renewals_in_an_older_log_and_its_snapshots_are_still_read() {
+    let mut machine = StateMachine::new(BTreeMap::new());
+    let entries = [
+        r#"{"Grant":{"lease":7,"ttl":1000}}"#,
+        r#"{"Touch":{"lease":7}}"#,
+        r#"{"Revoke":{"lease":7,"generation":0}}"#,
+        r#""RenewInMemory""#,
+    ];
+    for (what, seq) in entries.into_iter().zip(1..) {
+        let entry = format!(r#"{{"id":{{"client":1,"seq":{seq}}},"after":0,"what":{what}}}"#);
+        assert_eq!(machine.apply(seq, &serde_json::from_str(&entry).unwrap()).outcome, CommandOutcome::Done);
+    }
+    assert_eq!(machine.lease(7), Some((1000, 1)), "the renewal came before the end");
+    let mut bare = serde_json::to_value(&machine).unwrap();
+    bare["renews_in_memory"] = true.into();
+    for snapshot in [serde_json::json!({"newer": bare}), bare] {
+        assert_eq!(StateMachine::decode(snapshot.to_string().as_bytes()).as_ref(), Some(&machine));
+    }
+}
+
+#[test]
 fn a_command_that_comes_too_late_changes_nothing() {
     let mut machine = StateMachine::new(BTreeMap::new());
     let put = Write::Put { key: "/a".to_owned(), value: "1".to_owned(), lease: 0 };

@@ -41,7 +41,6 @@ impl RaftNode {
         let what = self
             .address_change()
             .or_else(|| self.name_change())
-            .or_else(|| self.renewal_mode_change())
             .or_else(|| self.promotion(now))
             .or_else(|| self.admission());
         if what.is_none() {
@@ -135,10 +134,6 @@ impl RaftNode {
         let mut new =
             names.filter(|(id, name)| known.members.contains_key(id) && known.names.get(id) != Some(name));
         new.next().map(|(member, name)| RaftAction::Name { member, name })
-    }
-
-    fn renewal_mode_change(&self) -> Option<RaftAction> {
-        (!self.machine.renews_in_memory).then_some(RaftAction::RenewInMemory)
     }
 
     /// Makes a learner a voter when it has the log. First removes its old entry: the member at the

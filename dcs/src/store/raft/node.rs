@@ -315,22 +315,15 @@ impl RaftNode {
             RaftRequest::Run(RaftAction::Commit(txn)) if txn.then.is_empty() => {
                 return self.pending.read(PendingRead { request: RaftRequest::Look(txn), reply, end });
             }
-            RaftRequest::Run(RaftAction::Touch { .. }) if self.machine.renews_in_memory => {
-                return self.pending.read(PendingRead { request, reply, end });
-            }
-            RaftRequest::Renew { .. } if !self.machine.renews_in_memory => {
-                let _ =
-                    reply.send(Err(StoreError::Refused("renewals are still written to the log".to_owned())));
-                return;
-            }
-            RaftRequest::Run(what) => what,
             RaftRequest::Load { .. }
+            | RaftRequest::Run(RaftAction::Touch { .. })
             | RaftRequest::Renew { .. }
             | RaftRequest::Look(_)
             | RaftRequest::Lease { .. }
             | RaftRequest::Length => {
                 return self.pending.read(PendingRead { request, reply, end });
             }
+            RaftRequest::Run(what) => what,
             RaftRequest::Members => {
                 // A member that is still joining does not know the others. The client must ask
                 // another one.

@@ -15,8 +15,7 @@ pub(crate) enum RaftRequest {
     Load { prefix: String },
     /// Runs a transaction without writes. The read is linearizable.
     Look(Txn),
-    /// Does [`RaftAction::Touch`] and [`RaftRequest::Look`] with one question to the leader. Refused while renewals
-    /// are written to the log.
+    /// Does [`RaftAction::Touch`] and [`RaftRequest::Look`] with one question to the leader.
     Renew { lease: i64, look: Txn },
     /// Reads the state of a lease. The read is linearizable.
     Lease { lease: i64 },

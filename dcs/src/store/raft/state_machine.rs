@@ -37,15 +37,12 @@ pub(crate) struct StateMachine {
     /// The names of the members' nodes. A witness has none.
     #[serde(default)]
     pub names: BTreeMap<u64, String>,
-    /// True after [`RaftAction::RenewInMemory`].
-    #[serde(default)]
-    pub renews_in_memory: bool,
     /// The commands that were applied last, by log index.
     recent: BTreeMap<u64, (CommandId, CommandOutcome)>,
     weight: u64,
 }
 
-/// The format of a snapshot that older versions must not read.
+/// The format of a snapshot. The oldest ones are the bare state.
 #[derive(Serialize, Deserialize)]
 struct NewerSnapshot<M> {
     newer: M,
@@ -55,7 +52,7 @@ struct NewerSnapshot<M> {
 struct RaftLease {
     /// Milliseconds.
     ttl: u64,
-    /// How often the lease was renewed by [`RaftAction::Touch`].
+    /// How many entries of the log have renewed it. An older log is replayed correctly only with this number.
     generation: u64,
 }
 
@@ -78,19 +75,14 @@ impl StateMachine {
             removed: BTreeSet::new(),
             left: BTreeSet::new(),
             names: BTreeMap::new(),
-            renews_in_memory: false,
             recent: BTreeMap::new(),
             weight: 0,
         }
     }
 
-    /// Returns the data of a snapshot. After [`RaftAction::RenewInMemory`], older versions cannot read it.
+    /// Returns the data of a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        let data = match self.renews_in_memory {
-            true => serde_json::to_vec(&NewerSnapshot { newer: self }),
-            false => serde_json::to_vec(self),
-        };
-        data.unwrap_or_default()
+        serde_json::to_vec(&NewerSnapshot { newer: self }).unwrap_or_default()
     }
 
     /// Reads the data of a snapshot.
@@ -164,10 +156,6 @@ impl StateMachine {
                 }
                 CommandOutcome::Done
             }
-            RaftAction::RenewInMemory => {
-                self.renews_in_memory = true;
-                CommandOutcome::Done
-            }
             RaftAction::Admit { address } => {
                 self.admitted.insert(address.clone());
                 self.left.remove(address);
@@ -192,7 +180,7 @@ impl StateMachine {
                 }
                 CommandOutcome::Done
             }
-            RaftAction::Promote { .. } => CommandOutcome::Done,
+            RaftAction::Promote { .. } | RaftAction::RenewInMemory => CommandOutcome::Done,
             RaftAction::Expel { member, .. } => {
                 if let Some(id) = self.member(member) {
                     let address = self.members.remove(&id).unwrap_or_default();
