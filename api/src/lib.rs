@@ -40,7 +40,7 @@ pub mod sites;
 mod state;
 pub mod statistics;
 pub mod status;
-mod status_page;
+pub mod status_page;
 pub mod tls;
 pub mod user_time;
 pub mod verdict;

@@ -27,7 +27,7 @@ const PACKAGES: [(&str, &str); 14] = [
 ];
 /// The source folders whose subfolders must not import each other in a circle.
 const SOURCES: [&str; 11] = [
-    "api/src/bin/matriarchctl",
+    "coordinator/daemon/src/bin/matriarchctl",
     "api/src",
     "chaos/sim/src",
     "chaos/src",
@@ -314,7 +314,7 @@ const MAKE_COMMANDS: [&str; 8] = [
     "coordinator/daemon/src/bin/matriarch-guard/shell.rs",
     "coordinator/daemon/src/bin/matriarch-guard/shim.rs",
     "coordinator/postgres/build.rs",
-    "api/src/bin/matriarchctl/commands/edit_config.rs",
+    "coordinator/daemon/src/bin/matriarchctl/commands/edit_config.rs",
 ];
 
 fn makes_no_command(text: &str) -> Vec<String> {

@@ -49,8 +49,11 @@ pub use records::{
 };
 pub use store::StoreError;
 pub use store::etcd::change_etcd;
-pub use store::faulty::{FaultQueue, RequestFault, RequestKind, WatchFault};
-pub use store::memory::{MemoryStore, StoreFlaw};
+#[cfg(feature = "fakes")]
+pub use store::fake::{
+    faults::{FaultQueue, RequestFault, RequestKind, WatchFault},
+    memory::{MemoryStore, StoreFlaw},
+};
 pub use store::raft::{
     EmbeddedMember, MemberAction, MemberChange, RAFT_CLOCK, RawKey, RawStore, StoreMember,
     reload_raft_clients, witness_password,

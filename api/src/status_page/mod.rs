@@ -13,7 +13,8 @@ use http::header::{X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
 use crate::response::{self, HttpResponse};
 use crate::routes;
 
-const STYLE: &str = include_str!("page.css");
+/// The style sheet of the page.
+pub const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
 /// The page, and the policy that allows only its own style and script.

@@ -1,5 +1,4 @@
-//! Connects to the cluster's store: etcd, the built-in Raft store, or a store in memory. Also
-//! manages the members of the Raft store.
+//! Connects to the cluster's store: etcd, or the built-in Raft store. Also manages the members of the Raft store.
 
 use std::time::Duration;
 
@@ -10,8 +9,6 @@ use crate::keys::ClusterKeys;
 use crate::store::StoreError;
 use crate::store::backend::Backend;
 use crate::store::etcd::EtcdStore;
-use crate::store::faulty::{FaultQueue, FaultyStore};
-use crate::store::memory::MemoryStore;
 use crate::store::raft::{EmbeddedMember, RaftStore, StoreMember};
 
 impl Dcs {
@@ -33,46 +30,10 @@ impl Dcs {
         Ok(Self::over(backend, keys, time_limit))
     }
 
-    /// Like [`Dcs::connect`], with faults for tests.
-    ///
-    /// # Errors
-    /// As [`Dcs::connect`].
-    pub async fn connect_faulty(
-        store: &StoreConfig,
-        keys: ClusterKeys,
-        time_limit: Duration,
-        faults: FaultQueue,
-    ) -> Result<Self, StoreError> {
-        let backend = match store {
-            StoreConfig::Etcd(etcd) => {
-                Backend::FaultyEtcd(FaultyStore { store: EtcdStore::new(etcd).await?, faults })
-            }
-            StoreConfig::Raft(raft) => {
-                Backend::FaultyRaft(FaultyStore { store: RaftStore::remote(raft)?, faults })
-            }
-        };
-        Ok(Self::over(backend, keys, time_limit))
-    }
-
     /// Connects to the built-in Raft store through the member in this process.
     #[must_use]
     pub fn embedded(member: &EmbeddedMember, keys: ClusterKeys, time_limit: Duration) -> Self {
         Self::over(Backend::Raft(RaftStore::local(member)), keys, time_limit)
-    }
-
-    /// Like [`Dcs::embedded`], with faults for tests.
-    #[must_use]
-    pub fn embedded_faulty(
-        member: &EmbeddedMember,
-        keys: ClusterKeys,
-        time_limit: Duration,
-        faults: FaultQueue,
-    ) -> Self {
-        Self::over(
-            Backend::FaultyRaft(FaultyStore { store: RaftStore::local(member), faults }),
-            keys,
-            time_limit,
-        )
     }
 
     /// Returns the members of the built-in Raft store.
@@ -100,22 +61,5 @@ impl Dcs {
     /// list the members.
     pub async fn remove_store_member(&self, member: &str, force: bool) -> Result<(), StoreError> {
         self.backend().raft()?.remove_member(member, force, self.timeouts()).await
-    }
-
-    /// Creates a cluster in a store in memory, for tests and simulations.
-    #[must_use]
-    pub fn in_memory(memory: MemoryStore, keys: ClusterKeys, time_limit: Duration) -> Self {
-        Self::over(Backend::Memory(memory), keys, time_limit)
-    }
-
-    /// Like [`Dcs::in_memory`], with faults.
-    #[must_use]
-    pub fn in_faulty_memory(
-        memory: MemoryStore,
-        keys: ClusterKeys,
-        time_limit: Duration,
-        faults: FaultQueue,
-    ) -> Self {
-        Self::over(Backend::FaultyMemory(FaultyStore { store: memory, faults }), keys, time_limit)
     }
 }

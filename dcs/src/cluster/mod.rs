@@ -4,6 +4,8 @@
 pub(crate) mod acquire;
 pub(crate) mod backup;
 mod connect;
+#[cfg(feature = "fakes")]
+mod connect_fake;
 pub(crate) mod lock;
 mod namespace;
 pub(crate) mod protection;

@@ -3,8 +3,8 @@
 
 pub(crate) mod backend;
 pub(crate) mod etcd;
-pub(crate) mod faulty;
-pub(crate) mod memory;
+#[cfg(feature = "fakes")]
+pub(crate) mod fake;
 pub(crate) mod raft;
 pub(crate) mod retry;
 

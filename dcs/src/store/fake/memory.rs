@@ -255,7 +255,7 @@ impl Store for MemoryStore {
     async fn watch(&self, prefix: &str, from: Revision, _: Timeouts) -> Result<BackendWatch, StoreError> {
         let changed = self.changed.subscribe();
         let watch = MemoryWatch { memory: self.clone(), prefix: prefix.to_owned(), from: from.0, changed };
-        Ok(watch.into())
+        Ok(BackendWatch::Memory(watch))
     }
 }
 

@@ -6,7 +6,7 @@ mod cli;
 mod cluster;
 mod commands;
 #[cfg(test)]
-#[path = "../../../../packaging/manual.rs"]
+#[path = "../../../../../packaging/manual.rs"]
 mod manual;
 mod output;
 

@@ -3,11 +3,8 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use crate::Revision;
-use crate::store::backend::BackendWatch;
-use crate::store::{Committed, LeaseGrant, Store, StoreError, StoreSnapshot, Timeouts, Txn};
+use crate::store::StoreError;
 
 /// A fault of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +75,7 @@ impl FaultQueue {
         faults.requests.len() + faults.watches.len()
     }
 
-    pub(crate) fn on_watch(&self) -> Option<WatchFault> {
+    pub(super) fn on_watch(&self) -> Option<WatchFault> {
         self.queued().watches.pop_front()
     }
 
@@ -91,21 +88,14 @@ impl FaultQueue {
     fn queued(&self) -> MutexGuard<'_, QueuedFaults> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-/// A store with injected faults.
-pub(crate) struct FaultyStore<S> {
-    pub store: S,
-    pub faults: FaultQueue,
-}
-
-impl<S: Store> FaultyStore<S> {
-    async fn with_fault<T>(
+    /// Runs a request, with the next fault of its kind.
+    pub(super) async fn inject<T>(
         &self,
         on: RequestKind,
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        match self.faults.on(on) {
+        match self.on(on) {
             None => request.await,
             Some(RequestFault::Refuse) => Err(StoreError::Refused("a planted fault".to_owned())),
             Some(RequestFault::LoseRequest) => Err(StoreError::Unknown("a planted fault".to_owned())),
@@ -116,37 +106,5 @@ impl<S: Store> FaultyStore<S> {
             Some(RequestFault::Unreachable) => Err(StoreError::Unreachable("a planted fault".to_owned())),
             Some(RequestFault::Full) => Err(StoreError::NoSpace),
         }
-    }
-}
-
-impl<S: Store> Store for FaultyStore<S> {
-    async fn load(&self, prefix: &str, time_limit: Timeouts) -> Result<StoreSnapshot, StoreError> {
-        self.with_fault(RequestKind::Load, self.store.load(prefix, time_limit)).await
-    }
-
-    async fn commit(&self, txn: &Txn, time_limit: Timeouts) -> Result<Committed, StoreError> {
-        let on = if txn.then.is_empty() { RequestKind::Prove } else { RequestKind::Write };
-        self.with_fault(on, self.store.commit(txn, time_limit)).await
-    }
-
-    async fn open_lease(&self, ttl: Duration, time_limit: Timeouts) -> Result<LeaseGrant, StoreError> {
-        self.with_fault(RequestKind::Open, self.store.open_lease(ttl, time_limit)).await
-    }
-
-    async fn keep_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
-        self.with_fault(RequestKind::Keep, self.store.keep_lease(lease, time_limit)).await
-    }
-
-    async fn close_lease(&self, lease: i64, time_limit: Timeouts) -> Result<(), StoreError> {
-        self.store.close_lease(lease, time_limit).await
-    }
-
-    async fn watch(
-        &self,
-        prefix: &str,
-        from: Revision,
-        time_limit: Timeouts,
-    ) -> Result<BackendWatch, StoreError> {
-        Ok(self.store.watch(prefix, from, time_limit).await?.with_faults(self.faults.clone()))
     }
 }

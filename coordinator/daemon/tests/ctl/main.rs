@@ -4,13 +4,13 @@
 
 mod clients;
 mod ctl_fixture;
-#[path = "../rest/fixture.rs"]
+#[path = "../../../../api/tests/rest/fixture.rs"]
 #[allow(dead_code, reason = "shared with the tests of the REST server")]
 mod fixture;
 mod members;
 mod read_commands;
 mod sql;
 mod store_callers;
-#[path = "../../../dcs/tests/store_fixture/mod.rs"]
+#[path = "../../../../dcs/tests/store_fixture/mod.rs"]
 mod store_fixture;
 mod write_commands;

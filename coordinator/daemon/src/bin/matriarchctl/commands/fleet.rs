@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use http::Method;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use matriarch_api::status_page::STYLE;
 use matriarch_api::verdict::{Health, Verdict};
 use matriarch_config::StoreConfig;
 use matriarch_dcs::{ClusterKeys, ClusterView, Dcs};
@@ -31,7 +32,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of members that are asked at the same time.
 const PARALLEL_REQUESTS: usize = 64;
-const STYLE: &str = include_str!("../../../status_page/page.css");
 
 /// One cluster.
 #[derive(Debug, Clone, PartialEq)]

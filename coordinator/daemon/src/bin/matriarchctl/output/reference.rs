@@ -11,7 +11,7 @@ use crate::output::report;
 const HEAD: &str = "\
 # matriarchctl
 
-<!-- Generated from api/src/bin/matriarchctl: MATRIARCH_BLESS=1 cargo test -p matriarch-api --bin matriarchctl -->
+<!-- Generated from coordinator/daemon/src/bin/matriarchctl: MATRIARCH_BLESS=1 cargo test --bin matriarchctl -->
 
 `matriarchctl` shows and controls a cluster. It has the commands, options and output of `patronictl`. The members can
 run matriarch, Patroni, or both. It needs the configuration file of a node, or a file with only the section of the
@@ -127,13 +127,13 @@ fn cell(text: &str) -> String {
 
 #[test]
 fn the_reference_page_is_up_to_date() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/src/reference/cli.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/src/reference/cli.md");
     if std::env::var_os("MATRIARCH_BLESS").is_some() {
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, page()).unwrap();
     }
     let written = std::fs::read_to_string(&file).unwrap_or_default();
-    assert_eq!(written, page(), "run MATRIARCH_BLESS=1 cargo test -p matriarch-api --bin matriarchctl");
+    assert_eq!(written, page(), "run MATRIARCH_BLESS=1 cargo test --bin matriarchctl");
 }
 
 #[test]
@@ -151,9 +151,5 @@ fn the_command_line_is_consistent() {
 #[test]
 fn the_manual_and_the_completions_are_up_to_date() {
     let old = crate::manual::outdated(&report::with_option(CtlArgs::command())).unwrap();
-    assert_eq!(
-        old,
-        Vec::<String>::new(),
-        "run MATRIARCH_BLESS=1 cargo test -p matriarch-api --bin matriarchctl"
-    );
+    assert_eq!(old, Vec::<String>::new(), "run MATRIARCH_BLESS=1 cargo test --bin matriarchctl");
 }

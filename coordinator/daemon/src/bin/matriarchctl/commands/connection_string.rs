@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn the_page_has_the_string_of_each_driver() {
-        let page = include_str!("../../../../../docs/src/operate/connecting.md");
+        let page = include_str!("../../../../../../docs/src/operate/connecting.md");
         for driver in ClientDriver::value_variants() {
             let (route, port) =
                 if driver.takes_one_host() { (Route::Pool, 6432) } else { (Route::Direct, 5432) };
