@@ -50,9 +50,12 @@ pub enum RequiredProgram {
     Prometheus,
     /// tcpdump, to see what crosses the network.
     Tcpdump,
+    /// The extension pg_cron, for the Postgres of the tests.
+    PgCron,
 }
 
-/// A package manager: its commands, and its package names in the order of [`RequiredProgram`].
+/// A package manager: its commands, and its package names in the order of [`RequiredProgram`]. `MAJOR`
+/// stands for the version of Postgres.
 struct PackageManager {
     program: &'static str,
     refresh: &'static [&'static str],
@@ -66,40 +69,45 @@ const PACKAGERS: [PackageManager; 5] = [
         refresh: &["update", "-q"],
         install: &["install", "-q", "-y", "--no-install-recommends"],
         names: "postgresql etcd-server haproxy python3-venv iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus tcpdump",
+                xfsprogs btrfs-progs chromium pgbouncer barman-cli-cloud jq prometheus tcpdump \
+                postgresql-MAJOR-cron",
     },
     PackageManager {
         program: "dnf",
         refresh: &["makecache", "-q"],
         install: &["install", "-q", "-y"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus tcpdump",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq golang-github-prometheus tcpdump \
+                pg_cron_MAJOR",
     },
     PackageManager {
         program: "zypper",
         refresh: &["--non-interactive", "refresh"],
         install: &["--non-interactive", "install"],
         names: "postgresql-server etcd haproxy python3 iproute nftables libfaketime pgbackrest \
-                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus tcpdump",
+                xfsprogs btrfsprogs chromium pgbouncer barman jq golang-github-prometheus-prometheus tcpdump \
+                postgresqlMAJOR-pg_cron",
     },
     PackageManager {
         program: "apk",
         refresh: &["update"],
         install: &["add"],
         names: "postgresql etcd haproxy python3 iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus tcpdump",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus tcpdump \
+                postgresql-pg_cron",
     },
     PackageManager {
         program: "pacman",
         refresh: &["-Sy", "--noconfirm"],
         install: &["-S", "--noconfirm", "--needed"],
         names: "postgresql etcd haproxy python iproute2 nftables libfaketime pgbackrest \
-                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus tcpdump",
+                xfsprogs btrfs-progs chromium pgbouncer barman jq prometheus tcpdump \
+                pg_cron",
     },
 ];
 
 impl RequiredProgram {
-    fn all() -> [Self; 16] {
+    fn all() -> [Self; 17] {
         [
             Self::Postgres,
             Self::Etcd,
@@ -117,6 +125,7 @@ impl RequiredProgram {
             Self::Jq,
             Self::Prometheus,
             Self::Tcpdump,
+            Self::PgCron,
         ]
     }
 
@@ -138,14 +147,19 @@ impl RequiredProgram {
             Self::Jq => "jq",
             Self::Prometheus => "promtool",
             Self::Tcpdump => "tcpdump",
+            Self::PgCron => "pg_cron",
         }
     }
 }
 
 impl PackageManager {
-    fn packages(&self, needs: &[RequiredProgram]) -> Vec<&'static str> {
+    fn packages(&self, needs: &[RequiredProgram]) -> Vec<String> {
+        let major = find_postgres().and_then(|bin| major_of(&bin)).unwrap_or_default().to_string();
         let pairs = RequiredProgram::all().into_iter().zip(self.names.split(' '));
-        pairs.filter(|(need, _)| needs.contains(need)).map(|(_, name)| name).collect()
+        pairs
+            .filter(|(need, _)| needs.contains(need))
+            .map(|(_, name)| name.replace("MAJOR", &major))
+            .collect()
     }
 
     fn line(&self, needs: &[RequiredProgram]) -> String {
@@ -272,6 +286,7 @@ pub fn install(needs: &[RequiredProgram]) -> io::Result<()> {
     }
     eprintln!("{wanted} not found: installing by\n    {line}");
     let packages = packager.packages(needs);
+    let packages: Vec<&str> = packages.iter().map(String::as_str).collect();
     for args in [packager.refresh.to_vec(), [packager.install, packages.as_slice()].concat()] {
         let mut command = Command::new("timeout");
         command.arg(TIMEOUT);

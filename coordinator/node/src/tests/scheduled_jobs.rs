@@ -5,6 +5,7 @@ use matriarch_postgres::upgrade::private_server::{PrivateAccess, PrivateServer};
 use matriarch_postgres::upgrade::{connect, rows};
 use matriarch_postgres::{PostgresSession, Postmaster, conf, scheduled_jobs};
 
+use super::packages::{self, RequiredProgram};
 use super::{LONG, TestInstance, real, until};
 
 async fn stop(node: &TestInstance, postmaster: &Postmaster) {
@@ -22,7 +23,9 @@ fn a_copy_runs_only_its_own_jobs() {
         let (mut node, postmaster, session) = dir.primary("copy").await;
         let installed =
             lines(&session, "SELECT name FROM pg_available_extensions WHERE name = 'pg_cron'").await;
-        assert!(!installed.is_empty(), "install pg_cron: postgresql-{}-cron", session.version() / 10_000);
+        if installed.is_empty() {
+            packages::install(&[RequiredProgram::PgCron]).unwrap();
+        }
         session.simple("CREATE DATABASE shop").await.unwrap();
         session.simple("CREATE SCHEMA cron; CREATE VIEW cron.job AS SELECT 'of a user'").await.unwrap();
         stop(&node, &postmaster).await;
