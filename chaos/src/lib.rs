@@ -14,6 +14,7 @@ pub mod fault;
 pub mod replay;
 pub mod run;
 pub mod scenarios;
+pub mod standing;
 pub mod workload;
 
 // Cargo.toml says why.
@@ -21,7 +22,7 @@ use {once_cell as _, regex as _};
 
 pub use cluster::Cluster;
 pub use cluster::node::ClusterNode;
-pub use cluster::pool::{BorrowedCluster, SharedCluster};
 pub use cluster::spec::{HaProgram, Spec, StoreSpec};
-pub use cluster::wait::until;
+pub use cluster::wait::{holds_for, until};
+pub use standing::{BorrowedCluster, StandingCluster};
 pub use workload::{Workload, WorkloadVerdict};

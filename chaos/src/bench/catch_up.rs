@@ -29,9 +29,10 @@ pub(super) async fn play(args: &BenchArgs, megabytes: u64) -> anyhow::Result<()>
         if *program == HaProgram::Matriarch {
             spec = spec.dcs(&json!({"matriarch": {"catch_up": true}}));
         }
-        let cluster =
-            Cluster::healthy(spec.local(&json!({"postgresql": {"basebackup": {"checkpoint": "fast"}}})))
-                .await?;
+        let cluster = Cluster::healthy(
+            spec.local(&json!({"postgresql": {"basebackup": {"checkpoint": "fast"}}})).own("it is measured"),
+        )
+        .await?;
         cluster.explain(rounds(&cluster, args.runs, megabytes).await)?;
     }
     Ok(())

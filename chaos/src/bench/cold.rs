@@ -46,7 +46,7 @@ pub(super) async fn play(args: &BenchArgs, scale: u64) -> anyhow::Result<()> {
         let parameters = json!({"shared_buffers": "512MB", "max_wal_size": "4GB"});
         let spec = if *program == HaProgram::Matriarch { Spec::generated(3) } else { args.spec(*program) };
         let spec = spec.local(&json!({"postgresql": {"parameters": parameters}}));
-        let cluster = Cluster::healthy(spec).await?;
+        let cluster = Cluster::healthy(spec.own("it is measured")).await?;
         fill(&cluster, scale).await?;
         if *program == HaProgram::Matriarch {
             cluster.explain(measure_cost(&cluster, scale).await)?;

@@ -3,6 +3,7 @@
 //! ends.
 
 pub mod canary;
+mod cpu_time;
 pub(crate) mod ctl_user;
 pub mod disk;
 pub mod embedded;
@@ -16,7 +17,6 @@ pub mod node;
 pub mod packages;
 pub mod passwords;
 pub mod pgbouncer;
-pub mod pool;
 pub mod process;
 pub mod relay;
 pub mod setup;
@@ -25,7 +25,7 @@ pub mod spec;
 pub mod sql;
 pub mod store;
 pub mod test_slot;
-mod test_times;
+pub(crate) mod test_times;
 pub mod user;
 pub mod wait;
 pub mod workspace;
@@ -97,22 +97,30 @@ impl Cluster {
     /// # Errors
     /// If a program is missing or does not start, or if the cluster is not healthy after three minutes.
     pub async fn healthy(spec: Spec) -> anyhow::Result<Self> {
-        let mut cluster = Self::in_slot(spec).await?;
-        cluster.nodes.iter_mut().try_for_each(|node| node.start())?;
+        let cluster = Self::in_slot(spec).await?;
+        cluster.nodes.iter().try_for_each(ClusterNode::start)?;
         cluster.wait_healthy(Duration::from_secs(180)).await?;
         Ok(cluster)
     }
 
-    /// For tests: waits for a free slot, then does the same as [`Cluster::prepare`].
+    /// For tests: waits for a free slot, then does the same as [`Cluster::for_tests`].
+    ///
+    /// # Errors
+    /// As for [`Cluster::prepare`], and if the spec does not say why no standing cluster will do.
+    pub async fn in_slot(spec: Spec) -> anyhow::Result<Self> {
+        anyhow::ensure!(spec.why_own.is_some(), "borrow a standing cluster, or say why not with Spec::own");
+        let slot = TestSlot::wait().await?;
+        let mut cluster = Self::for_tests(spec).await?;
+        cluster._slot = Some(slot);
+        Ok(cluster)
+    }
+
+    /// For a test that has a slot: does the same as [`Cluster::prepare`], in memory and with the cached `initdb`.
     ///
     /// # Errors
     /// As for [`Cluster::prepare`].
-    pub async fn in_slot(spec: Spec) -> anyhow::Result<Self> {
-        setup::tools().await?;
-        let slot = TestSlot::wait().await?;
-        test_times::count_cluster(&spec, true);
-        let mut cluster = Self::prepare_in(&test_slot::home(), spec).await?;
-        cluster._slot = Some(slot);
+    pub async fn for_tests(spec: Spec) -> anyhow::Result<Self> {
+        let cluster = Self::prepare_in(&test_slot::home(), spec).await?;
         if cluster.spec.cached_initdb {
             let programs = cluster.spec.postgres.as_ref().unwrap_or(&cluster.tools.postgres);
             let script = setup::cached_initdb(&cluster.dir().join("initdb"), programs)?;
@@ -151,6 +159,7 @@ impl Cluster {
         if let Some(build) = &spec.older {
             workspace::copy_binaries(build, &older, firewall)?;
         }
+        test_times::count_new(&spec, dir.path());
         passwords::register(&net, dir.path());
         let count = u8::try_from(spec.nodes.len()).context("more nodes than a network has room for")?;
         let mut nodes = Vec::new();
@@ -372,7 +381,10 @@ impl Cluster {
             Ok(ready.then_some(leader))
         });
         let error = match healthy.await {
-            Ok(leader) => return Ok(leader),
+            Ok(leader) => {
+                test_times::count_healthy(self.dir());
+                return Ok(leader);
+            }
             Err(error) => error,
         };
         let states = join_all(self.nodes.iter().map(async |node| match node.get("/patroni").await {
@@ -531,6 +543,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        test_times::count_end(self.dir());
         if std::thread::panicking() {
             eprintln!("{}", self.report());
         }

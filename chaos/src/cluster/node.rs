@@ -4,7 +4,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::cluster::spec::{self, HaProgram};
 use crate::cluster::sql::SqlSession;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
-use crate::cluster::{passwords, test_times};
+use crate::cluster::{cpu_time, passwords, test_times};
 
 /// Timeout of the login in [`ClusterNode::sql`]. A frozen server accepts connections but does not answer.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +48,8 @@ pub struct ClusterNode {
     exe: Mutex<PathBuf>,
     user: RunAs,
     child: Mutex<Option<Child>>,
+    /// The configuration file at the last start. `None` after a start with other arguments or variables.
+    started_with: Mutex<Option<String>>,
     /// Length of the log in bytes when this test began.
     old_log: AtomicUsize,
 }
@@ -84,6 +86,7 @@ impl ClusterNode {
             exe: Mutex::new(exe),
             user: user.clone(),
             child: Mutex::new(None),
+            started_with: Mutex::new(None),
             old_log: AtomicUsize::new(0),
         };
         node.write(tree)?;
@@ -108,7 +111,7 @@ impl ClusterNode {
         self.data.with_extension("log")
     }
 
-    /// The coordinator's output. In a [`crate::SharedCluster`] cluster only the output since this test
+    /// The coordinator's output. In a [`crate::StandingCluster`] only the output since this test
     /// began.
     #[must_use]
     pub fn log(&self) -> String {
@@ -139,7 +142,11 @@ impl ClusterNode {
     }
 
     fn write(&self, tree: &Value) -> anyhow::Result<()> {
-        let text = serde_saphyr::to_string(tree).context("write the configuration as YAML")?;
+        self.write_text(&serde_saphyr::to_string(tree).context("write the configuration as YAML")?)
+    }
+
+    /// Replaces the configuration file.
+    pub(crate) fn write_text(&self, text: &str) -> anyhow::Result<()> {
         fs::write(self.file(), text).with_context(|| format!("write {}", self.file().display()))?;
         self.user.own(&self.file())
     }
@@ -181,7 +188,15 @@ impl ClusterNode {
         let exe = self.exe.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let start = Launch { program: &exe, args, env, dir: &self.dir, log: &log, user: &self.user };
         *child = Some(process::spawn(&start)?);
+        let is_usual = env.is_empty() && args == [self.file().display().to_string()];
+        *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) =
+            fs::read_to_string(self.file()).ok().filter(|_| is_usual);
         Ok(())
+    }
+
+    /// True if the last start was a usual one, with this configuration file.
+    pub(crate) fn was_started_with(&self, file: &str) -> bool {
+        self.started_with.lock().unwrap_or_else(PoisonError::into_inner).as_deref() == Some(file)
     }
 
     /// The coordinator's pid, while it runs.
@@ -189,10 +204,18 @@ impl ClusterNode {
     pub fn pid(&self) -> Option<i32> {
         let mut child = self.child();
         let running = child.as_mut()?;
-        if running.try_wait().ok()?.is_some() {
+        if self.exit_status(running).ok()?.is_some() {
             return None;
         }
         i32::try_from(running.id()).ok()
+    }
+
+    /// The exit status of the coordinator, if it has ended. Its CPU time is gone once that is collected.
+    fn exit_status(&self, coordinator: &mut Child) -> std::io::Result<Option<ExitStatus>> {
+        let pid = coordinator.id().cast_signed();
+        let time = if process::is_over(pid) { cpu_time::of(pid) } else { Duration::ZERO };
+        cpu_time::note_ended(&self.dir, time);
+        coordinator.try_wait()
     }
 
     /// The postmaster's pid, if the process in its pid file is running.
@@ -239,7 +262,7 @@ impl ClusterNode {
         until(limit, &format!("the end of {} on {}", self.program, self.name), async || {
             let mut child = self.child();
             let Some(running) = child.as_mut() else { return Ok(Some(None)) };
-            Ok(running.try_wait()?.map(|status| status.code()))
+            Ok(self.exit_status(running)?.map(|status| status.code()))
         })
         .await
     }
@@ -269,6 +292,7 @@ impl ClusterNode {
 
     /// Sends SIGKILL to the coordinator. Postgres keeps running.
     pub fn kill_coordinator(&self) {
+        cpu_time::note_ended(&self.dir, self.pid().map_or_default(cpu_time::of));
         self.signal(Signal::KILL);
         if let Some(child) = self.child().as_mut() {
             let _ended = child.wait();
@@ -284,7 +308,10 @@ impl ClusterNode {
 
     /// Kills every process of the node at once, as in a power failure.
     pub fn kill(&self) {
-        if let Some(postmaster) = self.postmaster() {
+        let (daemon, postmaster) = (self.pid(), self.postmaster());
+        let time: Duration = daemon.into_iter().chain(postmaster).map(cpu_time::of).sum();
+        cpu_time::note_ended(&self.dir, time);
+        if let Some(postmaster) = postmaster {
             self.signal(Signal::KILL);
             process::signal(postmaster, Signal::KILL);
         }

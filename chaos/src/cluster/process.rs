@@ -98,7 +98,7 @@ fn is_killed(pid: i32) -> bool {
 /// True if a process runs and belongs to a directory.
 #[must_use]
 pub fn is_within(pid: i32, dir: &Path) -> bool {
-    !is_over(pid) && belongs(pid, dir)
+    belongs(pid, dir) && !is_over(pid)
 }
 
 /// Every visible process.
@@ -157,16 +157,24 @@ pub fn pause(span: Duration) {
     std::thread::park_timeout(span);
 }
 
+/// The CPU time that a process has used, and that of its ended children.
+pub(crate) fn cpu_times(pid: i32) -> Option<(Duration, Duration)> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let time = |field: usize| {
+        let ticks: u64 = fields.get(field)?.parse().ok()?;
+        Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
+    };
+    Some((time(11)? + time(12)?, time(13)? + time(14)?))
+}
+
 /// The CPU time that a process has used, and its resident memory in bytes.
 #[must_use]
 pub fn usage(pid: i32) -> Option<(Duration, u64)> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = resident.trim().trim_end_matches("kB").trim().parse().ok()?;
-    Some((Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND), kib * 1024))
+    Some((cpu_times(pid)?.0, kib * 1024))
 }
 
 /// The number of bytes that a process has written to disks.

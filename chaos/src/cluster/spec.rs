@@ -142,6 +142,8 @@ pub struct Spec {
     pub dcs: Value,
     /// Settings that are merged into each node's file, in order. A null removes a setting.
     pub local: Vec<Value>,
+    /// Why a test builds this cluster, and does not borrow a standing one.
+    pub why_own: Option<&'static str>,
 }
 
 impl Spec {
@@ -172,6 +174,7 @@ impl Spec {
             scope: "demo".to_owned(),
             dcs: json!({}),
             local: Vec::new(),
+            why_own: None,
         }
     }
 
@@ -179,7 +182,7 @@ impl Spec {
     /// fencing. For tests of parity, of migration, of etcd, and of what the lease alone does.
     #[must_use]
     pub fn like_patroni(count: usize) -> Self {
-        let spec = Self { is_generated: false, cached_initdb: false, ..Self::generated(count) };
+        let spec = Self { is_generated: false, ..Self::generated(count) };
         spec.on_etcd("Patroni's usual store").run_by(HaProgram::tested())
     }
 
@@ -187,6 +190,12 @@ impl Spec {
     #[must_use]
     pub fn run_by(self, program: HaProgram) -> Self {
         Self { nodes: vec![program; self.nodes.len()], dcs: program.test_settings(), ..self }
+    }
+
+    /// Lets a test build this cluster for itself. Only a first start or a change for good is a reason.
+    #[must_use]
+    pub fn own(self, why: &'static str) -> Self {
+        Self { why_own: Some(why), ..self }
     }
 
     /// Uses one etcd server instead of the embedded store.

@@ -1,27 +1,27 @@
 //! Limits the number of test clusters that run at the same time, so that tests are not slowed down.
 //! Also chooses their directory.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::LazyLock;
+use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
 use rustix::fs::StatVfsMountFlags;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use crate::cluster::net::open_lock;
-use crate::cluster::pool;
+use crate::cluster::{setup, test_times};
 
 /// Maximum number of test processes with clusters on one machine.
 const TEST_PROCESSES: u8 = 2;
-/// Maximum number of clusters in one process: `RUST_TEST_THREADS`, and at least six. A further thread would end unused
-/// clusters before the next test can take them.
-static CLUSTERS: LazyLock<Semaphore> = LazyLock::new(|| {
-    let threads = std::env::var("RUST_TEST_THREADS").ok().and_then(|count| count.parse().ok());
-    Semaphore::new(threads.unwrap_or(0).max(6))
-});
+/// Maximum number of tests with clusters in one process. The threads of all others wait.
+pub const SLOTS: usize = 6;
+static FREE_SLOTS: Semaphore = Semaphore::const_new(SLOTS);
 /// The lock that lets this process run clusters. It is held until the process ends.
 static PLACE: OnceCell<File> = OnceCell::const_new();
+/// Done when the first test asks for a slot.
+static ADVICE: Once = Once::new();
 
 /// A directory in memory. Tests write gigabytes, which would be slow on a disk. POSIX shared memory
 /// is here too.
@@ -29,11 +29,16 @@ pub(crate) const MEMORY: &str = "/dev/shm";
 /// The free space that is required there, in bytes. It is more than two test processes need.
 const ROOM: u64 = 10 << 30;
 
-/// The permission to run one cluster in a test. The process keeps its lock between clusters, so a
+thread_local! {
+    /// The slot of this thread's test. Its second cluster does not wait for another one.
+    static HELD: RefCell<Weak<SemaphorePermit<'static>>> = const { RefCell::new(Weak::new()) };
+}
+
+/// The permission to run clusters in a test. The process keeps its lock between clusters, so a
 /// test with two clusters never waits for another process.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct TestSlot {
-    _permit: SemaphorePermit<'static>,
+    permit: Arc<SemaphorePermit<'static>>,
 }
 
 impl TestSlot {
@@ -42,37 +47,37 @@ impl TestSlot {
     /// # Errors
     /// If the lock directory cannot be made.
     pub async fn wait() -> anyhow::Result<Self> {
+        ADVICE.call_once(add_command_to_panics);
+        setup::tools().await?;
         PLACE.get_or_try_init(wait_place).await?;
-        loop {
-            if let Ok(permit) = CLUSTERS.try_acquire() {
-                return Ok(Self { _permit: permit });
-            }
-            if pool::end_oldest() {
-                continue;
-            }
-            tokio::select! {
-                permit = CLUSTERS.acquire() => return Ok(Self { _permit: permit? }),
-                () = pool::wait_for_return() => {}
-            }
-        }
+        let permit = match HELD.with_borrow(Weak::upgrade) {
+            Some(held) => held,
+            None => Arc::new(FREE_SLOTS.acquire().await?),
+        };
+        Ok(Self { permit }.adopt())
+    }
+
+    /// Makes this the slot of the present thread's test.
+    #[must_use]
+    pub(crate) fn adopt(self) -> Self {
+        HELD.set(Arc::downgrade(&self.permit));
+        self
     }
 }
 
-/// Waits until another cluster may start, or until `found` returns a cluster. It checks `found`
-/// first, so that a cluster that was just returned is reused.
-pub(crate) async fn wait_for_slot_or<T>(found: impl Fn() -> Option<T>) -> Option<T> {
-    loop {
-        if let Some(found) = found() {
-            return Some(found);
+/// Lets each failed test print the command that plays it alone, and so on a new cluster.
+fn add_command_to_panics() {
+    let program = std::env::current_exe().unwrap_or_default();
+    let name = program.file_name().unwrap_or_default().to_string_lossy();
+    let target = name.split('-').next().unwrap_or_default().to_owned();
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        usual(panic);
+        let test = test_times::test_name();
+        if test.contains("::") {
+            eprintln!("To play it alone: cargo test --workspace --test {target} -- --exact {test}");
         }
-        if CLUSTERS.available_permits() > 0 || pool::end_oldest() {
-            return None;
-        }
-        tokio::select! {
-            _permit = CLUSTERS.acquire() => {}
-            () = pool::wait_for_return() => {}
-        }
-    }
+    }));
 }
 
 /// The directory for test clusters. It is in memory if there is enough space and programs may run

@@ -1,7 +1,8 @@
-//! Waits for a condition by checking it repeatedly.
+//! Checks a condition repeatedly: until it is true, or to see that it stays true.
 
 use std::time::Duration;
 
+use anyhow::Context;
 use matriarch_dcs::Moment;
 
 /// The shortest interval between two checks.
@@ -35,5 +36,43 @@ pub async fn until<T>(
         }
         let interval = (Moment::now().since(began) / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL);
         tokio::time::sleep(interval.max((Moment::now().since(asked) * REST.0).min(REST.1))).await;
+    }
+}
+
+/// Calls `probe` again and again for the time `span`, and at least once after it.
+///
+/// # Errors
+/// As soon as it returns false or an error. A probe that cannot look has not seen that nothing happened.
+pub async fn holds_for(
+    span: Duration,
+    what: &str,
+    mut probe: impl AsyncFnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let began = Moment::now();
+    loop {
+        let passed = Moment::now().since(began);
+        let holds =
+            probe().await.with_context(|| format!("{what}: it could not be checked after {passed:?}"))?;
+        anyhow::ensure!(holds, "{what}: not true after {passed:?}");
+        if passed >= span {
+            return Ok(());
+        }
+        tokio::time::sleep((span / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_condition_holds_only_if_each_probe_has_seen_it() {
+        let with_second = async |second: fn() -> anyhow::Result<bool>| {
+            let mut probes = [Ok(true), second()].into_iter();
+            holds_for(POLL_INTERVAL * 3, "it", async || probes.next().unwrap_or(Ok(true))).await.is_ok()
+        };
+        assert!(with_second(|| Ok(true)).await);
+        assert!(!with_second(|| Ok(false)).await);
+        assert!(!with_second(|| anyhow::bail!("no answer")).await);
     }
 }

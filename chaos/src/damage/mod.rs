@@ -133,8 +133,10 @@ pub async fn run(asked: &DamageArgs) -> anyhow::Result<ExitCode> {
             let cluster = match kept.take() {
                 Some(cluster) => cluster,
                 None => {
-                    let cluster =
-                        Cluster::healthy(Spec { postgres: asked.postgres.clone(), ..spec() }).await?;
+                    let cluster = Cluster::healthy(
+                        Spec { postgres: asked.postgres.clone(), ..spec() }.own("its files are damaged"),
+                    )
+                    .await?;
                     if asked.large {
                         make_large(&cluster).await?;
                     }

@@ -59,7 +59,10 @@ pub async fn run() -> anyhow::Result<[Cluster; 3]> {
             .dcs(&json!({"synchronous_mode": "quorum"}))
     };
     println!("starting the clusters shard1, shard2 and router");
-    let (one, two) = (Cluster::healthy(spec("shard1", 3)).await?, Cluster::start(spec("shard2", 3)).await?);
+    let (one, two) = (
+        Cluster::healthy(spec("shard1", 3).own("it is shown")).await?,
+        Cluster::start(spec("shard2", 3)).await?,
+    );
     let router = Cluster::start(spec("router", 1)).await?;
     let mut blocks = PAGE.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());
     let (on_shard, on_router) = blocks.next().zip(blocks.next()).context("the page lacks its statements")?;

@@ -240,6 +240,18 @@ impl FaultedCluster {
         Ok(gone.difference(&all).copied().collect())
     }
 
+    /// Removes all cuts.
+    ///
+    /// # Errors
+    /// If the filters cannot be changed.
+    pub async fn repair_all(&self) -> anyhow::Result<()> {
+        let numbers: Vec<u32> = self.cuts().in_force.keys().copied().collect();
+        for number in numbers {
+            self.repair(number).await?;
+        }
+        Ok(())
+    }
+
     fn absent(&self) -> MutexGuard<'_, AbsentNodes> {
         self.absent.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -156,7 +156,7 @@ impl RunningClients {
 
     fn insert(&mut self, client: u16, servers: Vec<SocketAddr>, pace: Duration, next: &Arc<AtomicI64>) {
         let (next, history_writer) = (Arc::clone(next), self.history_writer.clone());
-        let inserter = Inserter { client, servers, pace, next, history_writer };
+        let inserter = Inserter { table: "writes", client, servers, pace, next, history_writer };
         self.clients.spawn(inserter.run(self.stop.subscribe()));
     }
 

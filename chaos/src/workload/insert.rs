@@ -20,6 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// One client.
 #[derive(Debug)]
 pub struct Inserter {
+    /// Its table, with the columns of [`TABLE`].
+    pub table: &'static str,
     /// The client's number.
     pub client: u16,
     /// Its servers. It writes to the first that accepts writes.
@@ -50,11 +52,11 @@ impl Inserter {
 
     async fn once(&self, line: &mut ClientConnection) -> bool {
         let pinned = line.server().and_then(|server| node_at(server.ip()));
-        let client = self.client;
+        let (table, client) = (self.table, self.client);
         let Some(session) = line.session().await else { return false };
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let sql = format!(
-            "insert into writes values ({id}, {client}) returning inet_server_addr(), \
+            "insert into {table} values ({id}, {client}) returning inet_server_addr(), \
              ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int, pg_current_wal_insert_lsn()"
         );
         let from = self.history_writer.now();

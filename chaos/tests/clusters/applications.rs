@@ -269,7 +269,8 @@ async fn assert_that_pools_give_way(cluster: &Cluster, leader: &ClusterNode) {
 #[cfg_attr(skip = "new-pgbouncer", ignore = "MATRIARCH_SKIP")]
 async fn each_member_leads_to_the_primary_and_its_pool_heals_itself() {
     let new = crate::requirements::require("new-pgbouncer", pgbouncer::for_transactions().await);
-    let cluster = Cluster::in_slot(Spec::generated(3).with_pool()).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(3).with_pool().own("its members run their pools")).await.unwrap();
     install(&cluster, &packages::get("pgbouncer", RequiredProgram::Pgbouncer).unwrap());
     let [n1, n2, n3] = &cluster.nodes[..] else { unreachable!() };
     let stranger = TcpListener::bind(pool(n3)).unwrap();
@@ -376,10 +377,11 @@ async fn cached(node: &ClusterNode) -> anyhow::Result<f64> {
 async fn a_new_leader_has_the_working_set_and_the_due_tables_of_the_old_one() {
     crate::requirements::require("volumes", disk::works());
     let spec = Spec { volumes: Some(FileSystem::Ext4), volume_size: 1 << 30, ..Spec::generated(3) };
-    let cluster =
-        Cluster::healthy(spec.dcs(&json!({"postgresql": {"parameters": {"autovacuum_naptime": "1d"}}})))
-            .await
-            .unwrap();
+    let cluster = Cluster::healthy(
+        spec.dcs(&json!({"postgresql": {"parameters": {"autovacuum_naptime": "1d"}}})).own("it has volumes"),
+    )
+    .await
+    .unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let session = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
     for sql in [

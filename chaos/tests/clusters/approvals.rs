@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
 use matriarch_config::Secret;
 use serde_json::{Value, json};
 
@@ -31,7 +31,7 @@ pub fn users() -> Value {
     }}})
 }
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3).local(&users()));
+static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3).local(&users()));
 
 /// Sends a request as one of the users.
 pub async fn call(

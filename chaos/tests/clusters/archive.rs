@@ -15,7 +15,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// would fail on every standby.
 #[tokio::test]
 async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
+    )
+    .await
+    .unwrap();
     let archive = shared(&cluster, "archive");
     let place = archive.display();
     let parameters = json!({
@@ -50,7 +54,11 @@ async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion() {
 /// would send it again after a promotion, and the command from its manual would refuse it for ever.
 #[tokio::test]
 async fn a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
+    )
+    .await
+    .unwrap();
     let archive = shared(&cluster, "archive");
     let place = archive.display();
     let parameters =
@@ -87,7 +95,11 @@ async fn a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already() {
 /// the promotion.
 #[tokio::test]
 async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
+    )
+    .await
+    .unwrap();
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
     let parameters = json!({
@@ -139,7 +151,11 @@ async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
 /// The host of the leader is lost while the archive is away. The new leader archives what it has streamed.
 #[tokio::test]
 async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
+    )
+    .await
+    .unwrap();
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
     // Like pgBackRest and WAL-G, this command takes the name of the file from `%p`.
@@ -175,7 +191,9 @@ async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
 /// Starts three nodes with an archive, which fails while its file `away` exists. All have the row 1 in `kept`.
 async fn three_nodes_with_archive() -> (Cluster, PathBuf) {
     let spec = Spec::like_patroni(3).dcs(&json!({"maximum_lag_on_failover": 1 << 30}));
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("archive_mode needs a restart, and the archive a known history"))
+        .await
+        .unwrap();
     let archive = shared(&cluster, "archive");
     let place = archive.display();
     let parameters = json!({
@@ -280,7 +298,11 @@ async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby() {
 /// archive lacks. It keeps this WAL, archives it later, and then keeps only what is configured.
 #[tokio::test]
 async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
+    )
+    .await
+    .unwrap();
     let archive = shared(&cluster, "archive");
     let (place, away) = (archive.display(), archive.join("away"));
     let parameters = json!({
@@ -335,7 +357,13 @@ async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
 #[tokio::test]
 async fn a_rewound_server_does_not_archive_the_files_of_its_source() {
     let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "false"}}});
-    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&settings)).await.unwrap();
+    let cluster = Cluster::healthy(
+        Spec::like_patroni(2)
+            .dcs(&settings)
+            .own("archive_mode needs a restart, and the archive a known history"),
+    )
+    .await
+    .unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
     let new = standbys[0];
     new.kill();

@@ -51,7 +51,10 @@ pub async fn change_settings(cluster: &Cluster, leader: &ClusterNode, mut patch:
 /// all ways, also by the next leader.
 #[tokio::test]
 async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
-    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(2).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let (repository, scratch) = (directory(&cluster, "backups"), directory(&cluster, "scratch"));
     let drill = json!({"schedule": "0 0 29 2 *", "directory": scratch, "amcheck": false});
     let tell = format!("sh -c 'cat >> {}/events'", repository.display());
@@ -113,7 +116,10 @@ async fn a_drill_checks_the_copy_and_its_failure_is_an_alarm() {
 /// how to remove the damaged one.
 #[tokio::test]
 async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];
@@ -142,7 +148,10 @@ async fn a_damaged_backup_is_an_alarm_and_is_not_restored() {
 /// A damaged segment after the newest backup causes a new backup, and that ends the alarm.
 #[tokio::test]
 async fn a_backup_that_lacks_a_part_and_a_damaged_segment_are_found() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];
@@ -181,7 +190,10 @@ async fn a_backup_that_lacks_a_part_and_a_damaged_segment_are_found() {
 /// While the WAL went to another stanza, the first one got a gap. So the leader makes a new backup there.
 #[tokio::test]
 async fn a_time_without_archiving_causes_a_new_backup() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     start_with(&cluster, &json!({"backup": in_directory(&directory(&cluster, "backups"))})).await;
     let leader = &cluster.nodes[0];
     let first = has_backup(&cluster, leader).await["backups"][0]["label"].clone();
@@ -212,7 +224,10 @@ async fn has_backups(cluster: &Cluster, leader: &ClusterNode, count: usize) -> V
 /// Each damage is made in the repository, named, and repaired again.
 #[tokio::test]
 async fn damaged_backups_are_found_and_named() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let other = Cluster::prepare(Spec::generated(1)).await.unwrap();
     let (repository, theirs) = (directory(&cluster, "backups"), directory(&other, "backups"));
     let ours = json!({"backup": in_directory(&repository), "drill": {"amcheck": false}});
@@ -273,7 +288,13 @@ async fn damaged_backups_are_found_and_named() {
 /// restore into the primary's directory for WAL.
 #[tokio::test]
 async fn a_copy_never_writes_into_the_files_of_the_primary() {
-    let cluster = Cluster::in_slot(Spec::generated(1).with_real_initdb()).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::generated(1)
+            .with_real_initdb()
+            .own("a cluster keeps the marks and the schedule of its backups"),
+    )
+    .await
+    .unwrap();
     let [repository, _, space, wal] =
         ["backups", "volume", "volume/space", "volume/wal"].map(|name| directory(&cluster, name));
     let leader = &cluster.nodes[0];

@@ -34,7 +34,13 @@ async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
 #[tokio::test]
 async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
     // A killed daemon gets the time to come back as the leader.
-    let cluster = Cluster::in_slot(Spec::generated(2).dcs(&json!({"failure_timeout": 8}))).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::generated(2)
+            .dcs(&json!({"failure_timeout": 8}))
+            .own("a cluster keeps the marks and the schedule of its backups"),
+    )
+    .await
+    .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository), "drill": {"amcheck": false}})).await;
     cluster.leader().await.unwrap().sql("create table orders (id int)").await.unwrap();
@@ -114,7 +120,10 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_full_storage_loses_nothing() {
     require("volumes", disk::works());
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let volume = cluster.dir().join("volume");
     disk::make(&volume, FileSystem::Ext4, disk::SIZE, &RunAs::choose().unwrap()).await.unwrap();
     let repository = directory(&cluster, "volume/backups");
@@ -176,7 +185,10 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
 /// A program in the place of pgBackRest cuts off the manifest of each new backup.
 #[tokio::test]
 async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let (repository, bin, node) =
         (directory(&cluster, "backups"), directory(&cluster, "cut"), &cluster.nodes[0]);
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
@@ -200,7 +212,10 @@ async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
 /// Each attempt of an asynchronous `archive-push` holds this lock for a moment.
 #[tokio::test]
 async fn the_stanza_waits_for_the_lock_of_the_archive() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let (repository, locks) = (directory(&cluster, "backups"), directory(&cluster, "locks"));
     // The second name is that of newer versions.
     let held = ["archive", "archive-1"].map(|name| {

@@ -47,7 +47,11 @@ async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     let sshd = require("sshd", packages::find("sshd").ok_or("sshd is missing: install openssh-server"));
     // pgBackRest must find the password on the replica. The copy has rules of its own.
     let rules = ["local all all scram-sha-256", "host all,replication all all scram-sha-256"];
-    let cluster = Cluster::in_slot(Spec::generated(2).local(&json!({"postgresql": {"pg_hba": rules}})));
+    let cluster = Cluster::in_slot(
+        Spec::generated(2)
+            .local(&json!({"postgresql": {"pg_hba": rules}}))
+            .own("a cluster keeps the marks and the schedule of its backups"),
+    );
     let cluster = cluster.await.unwrap();
     let (repository, ssh) = (directory(&cluster, "backups"), directory(&cluster, "ssh"));
     prepare_ssh(&sshd, &ssh);

@@ -73,7 +73,10 @@ pub async fn has_own_backup(cluster: &Cluster) -> usize {
 /// later all hosts: the second one is enough each time.
 #[tokio::test]
 async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let (first, second) = (directory(&cluster, "backups"), cluster.dir().join("far/backups"));
     start_with(&cluster, &json!({"backup": in_directory(&first), "drill": {"amcheck": false}})).await;
     let leader = &cluster.nodes[0];
@@ -148,7 +151,10 @@ async fn a_second_repository_outlives_the_first_one_and_all_hosts() {
 /// makes a backup, and keeps the old one.
 #[tokio::test]
 async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     let mut backup = in_directory(&repository);
     backup["options"]["repo1-retention-full"] = json!(1);
@@ -175,7 +181,10 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
 /// The first restore goes back too far, and the second one gets the later rows. The backups have a standby's delay.
 #[tokio::test]
 async fn all_hosts_are_restored_twice() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let (first, second) = (directory(&cluster, "backups"), directory(&cluster, "far"));
     let mut backup = in_directory(&first);
     backup["second_repository"] = json!(second);
@@ -215,7 +224,10 @@ async fn all_hosts_are_restored_twice() {
 
 #[tokio::test]
 async fn a_restore_of_all_hosts_does_not_lose_a_database_that_was_dropped_later() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];
@@ -273,7 +285,10 @@ async fn a_damaged_page_is_an_alarm_and_the_last_good_backup_stays() {
 /// backup, although its tablespace was created after that and is dropped now.
 #[tokio::test]
 async fn dumps_are_made_on_a_schedule_and_of_one_table() {
-    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(2).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let backup = in_directory(&directory(&cluster, "backups"));
     let postgresql = json!({"parameters": {"max_prepared_transactions": 1}});
     start_with(&cluster, &json!({"backup": backup, "postgresql": postgresql})).await;

@@ -106,7 +106,10 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
 /// shutdown takes longer than the evidence for a removal is valid.
 #[tokio::test]
 async fn a_restore_to_before_a_switchover_is_undone() {
-    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(2).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let first = cluster.leader().await.unwrap();
@@ -270,7 +273,10 @@ async fn a_restore_that_a_failover_has_ended_is_taken_back() {
 /// touched the copy, which the next daemon must serve again first.
 #[tokio::test]
 async fn a_restore_and_its_undo_outlive_the_daemon() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];
@@ -364,7 +370,10 @@ pub fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
 /// size of the new cluster.
 #[tokio::test]
 async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     let leader = &cluster.nodes[0];

@@ -37,7 +37,11 @@ impl S3Server {
     async fn with_cluster() -> (Cluster, Self) {
         let advice = "weed is missing: put SeaweedFS into PATH, for example from conda-forge";
         let program = require("weed", packages::find("weed").ok_or(advice));
-        let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+        let cluster = Cluster::in_slot(
+            Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"),
+        )
+        .await
+        .unwrap();
         let (dir, host) = (directory(&cluster, "s3"), cluster.net().address(200).to_string());
         // pgBackRest 2.45 compares the address only with the names in the certificate.
         let mut params = rcgen::CertificateParams::new([host.clone()]).unwrap();

@@ -51,7 +51,10 @@ async fn a_copy_gets_the_limits_and_libraries_that_it_needs() {
 /// The archive does not answer. The drill ends at its limit. The restore says why it stands, and does not stop backups.
 #[tokio::test]
 async fn a_replay_that_stands_still_blocks_nothing() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
+            .await
+            .unwrap();
     let (repository, basebackup) =
         (directory(&cluster, "backups"), cluster.tools.postgres.join("pg_basebackup"));
     let entry = r#"{"label": "%s", "start": %s, "stop": %s, "timeline": 1, "lsn": "0/1000000"}\n"#;
@@ -94,7 +97,11 @@ async fn a_replay_that_stands_still_blocks_nothing() {
 #[tokio::test]
 #[cfg_attr(skip = "second-postgres", ignore = "MATRIARCH_SKIP")]
 async fn a_new_cluster_checks_its_host_and_leaves_logical_replication_off() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(1).own("a cluster keeps the marks and the schedule of its backups"),
+    )
+    .await
+    .unwrap();
     let [repository, _, space] = ["backups", "volume", "volume/space"].map(|name| directory(&cluster, name));
     let options = json!({
         "compress-type": "zst", "process-max": 2, "delta": "y", "start-fast": "y", "archive-async": "y",

@@ -4,15 +4,16 @@
 use std::time::Duration;
 
 use matriarch_chaos::cluster::sql::SqlSession;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
+use crate::THREE;
 use crate::sick_leader::{start, suspend};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn strict(postgresql: &Value) -> Spec {
-    Spec::generated(3).dcs(&json!({"synchronous_mode_strict": true, "postgresql": postgresql}))
+async fn lend(postgresql: &Value) -> BorrowedCluster {
+    THREE.lend_with(&json!({"synchronous_mode_strict": true, "postgresql": postgresql})).await.unwrap()
 }
 
 async fn wait_for_quorum(cluster: &Cluster, leader: &ClusterNode) {
@@ -34,8 +35,7 @@ async fn commits_after_failover(cluster: &Cluster, leader: &ClusterNode) {
 #[tokio::test]
 async fn reports_on_the_standbys_end_only_when_commits_need_them_to() {
     let delays = json!({"max_standby_streaming_delay": -1, "max_standby_archive_delay": -1});
-    let faulted = start(strict(&json!({"parameters": delays})), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(&json!({"parameters": delays})).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql("create table orders as select 1 as id").await.unwrap();
     let mut reports = Vec::new();
@@ -64,23 +64,27 @@ async fn reports_on_the_standbys_end_only_when_commits_need_them_to() {
 #[tokio::test]
 async fn a_restore_command_that_hangs_holds_up_no_failover() {
     let command = "test ! -e ../hang || sleep 600; exit 1";
-    let faulted = start(strict(&json!({"recovery_conf": {"restore_command": command}})), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(&json!({"recovery_conf": {"restore_command": command}})).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     standbys.iter().for_each(|standby| std::fs::write(standby.data().join("../hang"), "").unwrap());
     commits_after_failover(cluster, leader).await;
     let warning = "the archive has not answered";
-    assert!(standbys.iter().any(|standby| standby.whole_log().contains(warning)), "{}", cluster.report());
+    assert!(standbys.iter().any(|standby| standby.log().contains(warning)), "{}", cluster.report());
     let is_used_again = async || {
         Ok(standbys.iter().all(|node| !node.data().with_extension("skip-archive").exists()).then_some(()))
     };
     cluster.explain(until(TIMEOUT, "the end of the skipping", is_used_again).await).unwrap();
+    standbys.iter().for_each(|standby| std::fs::remove_file(standby.data().join("../hang")).unwrap());
 }
 
 #[tokio::test]
 async fn a_restore_command_that_hangs_holds_up_no_rejoin() {
     let recovery = json!({"recovery_conf": {"restore_command": "test ! -e ../hang || sleep 600; exit 1"}});
-    let faulted = start(Spec::generated(2).dcs(&json!({"postgresql": recovery})), "quorum").await;
+    let faulted = start(
+        Spec::generated(2).dcs(&json!({"postgresql": recovery})).own("its archive never answers again"),
+        "quorum",
+    )
+    .await;
     let cluster = &faulted.cluster;
     let (old, standbys) = cluster.roles().await.unwrap();
     std::fs::write(old.data().join("../hang"), "").unwrap();
@@ -90,8 +94,7 @@ async fn a_restore_command_that_hangs_holds_up_no_rejoin() {
 
 #[tokio::test]
 async fn a_stopped_startup_process_holds_up_no_failover() {
-    let faulted = start(strict(&json!({})), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(&json!({})).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     for standby in standbys {
         suspend(standby, "startup").await;
@@ -101,8 +104,7 @@ async fn a_stopped_startup_process_holds_up_no_failover() {
 
 #[tokio::test]
 async fn a_stopped_wal_receiver_holds_up_no_failover() {
-    let faulted = start(strict(&json!({})), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(&json!({})).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     wait_for_quorum(cluster, leader).await;
     // One holds up a vote, and the other one the promotion.

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[allow(clippy::disallowed_methods, reason = "people replace a disk")]
 async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     // Use etcd, because the store must keep running while all nodes are down.
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2).own("its store loses all records")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let empty = replicas[0];
     leader.sql("create table kept as select 7 as it").await.unwrap();

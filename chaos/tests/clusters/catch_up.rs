@@ -55,7 +55,11 @@ async fn lose_wal(cluster: &Cluster, absent: &ClusterNode, other: &ClusterNode) 
 #[tokio::test]
 async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     let settings = json!({"member_slots_ttl": 0, "postgresql": {"parameters": {"wal_keep_size": "16MB"}}});
-    let cluster = &Cluster::healthy(Spec::generated(3).dcs(&settings)).await.unwrap();
+    let cluster = &Cluster::healthy(
+        Spec::generated(3).dcs(&settings).own("it counts the pages that a new cluster fetches"),
+    )
+    .await
+    .unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (absent, other) = (standbys[0], standbys[1]);
     leader.sql(TABLE).await.unwrap();
@@ -108,7 +112,9 @@ async fn wait_until_repaired(cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
-    let cluster = &Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = &Cluster::healthy(Spec::generated(3).own("its members count their repairs for 30 days"))
+        .await
+        .unwrap();
     let (first, standbys) = cluster.roles().await.unwrap();
     first.sql(&format!("{TABLE}; create table written (id int)")).await.unwrap();
     first.sql("vacuum freeze t").await.unwrap();
@@ -165,7 +171,7 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
 
 #[tokio::test]
 async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten() {
-    let cluster = &Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = &Cluster::healthy(Spec::generated(3).own("its commit log stays damaged")).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let mut files = Vec::new();
     for table in ["short", "hole", "emptied"] {
@@ -211,7 +217,8 @@ async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten() 
 /// `matriarch-chaos damage` plays the whole matrix.
 #[tokio::test]
 async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
-    let cluster = &Cluster::healthy(damage::spec()).await.unwrap();
+    let cluster =
+        &Cluster::healthy(damage::spec().own("its members count their repairs for 30 days")).await.unwrap();
     let mut cells = Cell::all(1);
     fastrand::Rng::with_seed(1).shuffle(&mut cells);
     // Only a scan finds an empty page, and a large member makes way for others meanwhile.

@@ -14,7 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn a_change_is_applied_or_refused() {
     let own = json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}});
-    let cluster = Cluster::healthy(Spec::generated(3).local(&own)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).local(&own).own("its files have parameters that need a restart"))
+            .await
+            .unwrap();
     a_restart_is_waited_for(&cluster).await;
     each_way_has_a_true_verdict(&cluster).await;
     a_role_can_only_read(&cluster).await;

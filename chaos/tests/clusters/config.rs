@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, Spec, StandingCluster, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
+static CLUSTER: StandingCluster = StandingCluster::new(|| {
     Spec::generated(3)
         .local(&json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}}))
 });
@@ -249,7 +249,9 @@ async fn an_alter_system_is_found_out_after_a_reload() {
 /// An operator reloads Postgres without the daemon. `restart --pending` must not skip that member.
 #[tokio::test]
 async fn a_reload_by_sql_is_found_before_a_rolling_restart() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).own("it changes a parameter that needs a restart"))
+        .await
+        .unwrap();
     let node = cluster.roles().await.unwrap().1[0];
     // The checks after the daemon's own reload become rarer.
     node.sql("select pg_sleep(5)").await.unwrap();

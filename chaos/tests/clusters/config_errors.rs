@@ -95,7 +95,11 @@ async fn a_second_node_of_the_same_name_is_refused() {
 /// A new node is refused if its name gives the slot name of a member.
 #[tokio::test]
 async fn a_new_node_with_the_slot_name_of_a_member_is_refused() {
-    let cluster = Cluster::in_slot(Spec::generated(2).on_etcd("the first node starts alone")).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::generated(2).on_etcd("the first node starts alone").own("it tests a first start"),
+    )
+    .await
+    .unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     first.start().unwrap();
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();

@@ -98,7 +98,7 @@ async fn a_lease_thread_that_starves() {
 async fn a_full_queue_of_connections_is_no_failure() {
     require("namespaces", netns::works().await);
     let spec = Spec::generated(2).with_hosts(HostKind::Namespaces);
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("the port of its leader stays filtered")).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let epoch = async || cluster.store.get(&cluster.key("leader")).await.unwrap().map(|key| key.created);
     let before = epoch().await;

@@ -144,7 +144,8 @@ async fn has_the_fields_of_the_last_release(cluster: &Cluster) {
 #[tokio::test]
 async fn every_command_prints_json() {
     assert_eq!(COMMANDS.iter().map(|(name, ..)| *name).collect::<BTreeSet<_>>(), documented());
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).own("its commands change the cluster for good")).await.unwrap();
     let scope = cluster.key("").split('/').nth(2).unwrap().to_owned();
     for (name, arguments, status) in COMMANDS {
         let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();

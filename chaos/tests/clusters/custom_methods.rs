@@ -69,7 +69,10 @@ struct OldClusterBackup {
 }
 
 async fn remains() -> OldClusterBackup {
-    let old = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let old =
+        Cluster::in_slot(Spec::like_patroni(1).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let archive = shared(&old, "archive");
     let source = &old.nodes[0];
     let archiving =
@@ -103,7 +106,10 @@ async fn remains() -> OldClusterBackup {
 #[tokio::test]
 async fn a_cluster_is_made_from_a_backup_up_to_a_point_in_time() {
     let OldClusterBackup { cluster: _old, archive, backup, identity } = remains().await;
-    let new = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let new =
+        Cluster::in_slot(Spec::like_patroni(2).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let [n1, n2] = &new.nodes[..] else { panic!("two nodes") };
     let arguments = n1.dir.join("arguments.txt");
     let seen = n1.dir.join("seen");
@@ -160,7 +166,10 @@ async fn a_cluster_is_made_from_a_backup_up_to_a_point_in_time() {
 #[tokio::test]
 async fn recovery_settings_of_a_restore_tool_are_kept() {
     let OldClusterBackup { cluster: _old, archive, backup, identity } = remains().await;
-    let new = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let new =
+        Cluster::in_slot(Spec::like_patroni(1).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let node = &new.nodes[0];
     let restore = format!(
         "for word; do case $word in --datadir=*) to=${{word#--datadir=}};; esac; done\n\
@@ -188,7 +197,10 @@ async fn recovery_settings_of_a_restore_tool_are_kept() {
 #[tokio::test]
 async fn a_backup_restored_by_hand_recovers_before_it_leads() {
     let OldClusterBackup { cluster: _old, archive, backup, identity } = remains().await;
-    let new = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let new =
+        Cluster::in_slot(Spec::like_patroni(1).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let node = &new.nodes[0];
     let (to, from, archive) = (data(node), backup.display(), archive.display());
     let to = to.display();
@@ -222,7 +234,10 @@ async fn a_backup_restored_by_hand_recovers_before_it_leads() {
 /// incomplete directory is not started (P194).
 #[tokio::test]
 async fn a_failing_bootstrap_method_leaves_no_cluster() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(1).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let node = &cluster.nodes[0];
     let half = script(
         node,
@@ -240,7 +255,10 @@ async fn a_failing_bootstrap_method_leaves_no_cluster() {
 /// `no_params` a command gets only its own arguments (P199).
 #[tokio::test]
 async fn a_replica_is_made_by_the_first_method_that_succeeds() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(3).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     n1.start().unwrap();
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();
@@ -282,7 +300,11 @@ async fn a_replica_is_made_by_the_first_method_that_succeeds() {
 async fn a_replica_is_restored_without_a_leader() {
     // The backup ends with a full WAL segment, so a larger lag must be allowed.
     let lag = json!({"maximum_lag_on_failover": 64_000_000});
-    let cluster = Cluster::in_slot(Spec::like_patroni(3).dcs(&lag)).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(3).dcs(&lag).own("it tests the bootstrap, or the first copy of a member"),
+    )
+    .await
+    .unwrap();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     n1.start().unwrap();
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();
@@ -340,7 +362,10 @@ async fn a_replica_is_restored_without_a_leader() {
 #[tokio::test]
 async fn pgbackrest_archives_and_makes_replicas() {
     let program = matriarch_chaos::cluster::setup::pgbackrest().unwrap();
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(2).own("it tests the bootstrap, or the first copy of a member"))
+            .await
+            .unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let root = shared(&cluster, "pgbackrest");
     let file = root.join("pgbackrest.conf");

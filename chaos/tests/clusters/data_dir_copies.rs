@@ -7,6 +7,7 @@ use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::THREE;
 use crate::custom_methods;
 use crate::quarantine::{ALICE, SCOPE, last, reinitialize, users};
 
@@ -17,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn a_backup_counts_as_a_copy_after_a_restore_test() {
     let spec = Spec::like_patroni(2).local(&users()).dcs(&json!({"matriarch": {"min_copies": 3}}));
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("its standby is made from a backup")).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let backup = custom_methods::shared(&cluster, "backup").join("base");
     let make = format!(
@@ -73,7 +74,10 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
 #[tokio::test]
 async fn a_clone_reports_its_progress() {
     let slow = json!({"postgresql": {"basebackup": [{"max-rate": "2M"}]}});
-    let cluster = Cluster::healthy(Spec::generated(2).local(&slow)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).local(&slow).own("it needs a small database, and a slow clone"))
+            .await
+            .unwrap();
     let (_, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     replica.reinitialize(&json!({})).await.unwrap();
@@ -95,7 +99,7 @@ async fn a_clone_reports_its_progress() {
 /// (P200).
 #[tokio::test]
 async fn a_replica_with_clonefrom_is_the_source_of_a_clone() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let [source, copy] = replicas[..] else { panic!("two replicas") };
     source.edit(&json!({"tags": {"clonefrom": true}})).unwrap();

@@ -69,7 +69,10 @@ async fn stays_primary(cluster: &Cluster, leader: &ClusterNode, disturbance: imp
 #[tokio::test]
 async fn odd_names_and_a_crowd_of_clients_leave_the_primary_alone() {
     let dcs = json!({"postgresql": {"parameters": {"wal_level": "logical", "max_connections": 100}}});
-    let cluster = Cluster::healthy(Spec::generated(2).dcs(&dcs)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).dcs(&dcs).own("wal_level and max_connections need a restart"))
+            .await
+            .unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     app(leader).await;
     stays_primary(&cluster, leader, async {

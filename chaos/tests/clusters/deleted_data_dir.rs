@@ -129,7 +129,8 @@ async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_directory_that_vanishes_under_a_running_leader_is_noticed_at_once() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).own("its leaders lose their data directories")).await.unwrap();
     cluster.explain(pulled(&cluster).await).unwrap();
 }
 

@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_secs(90);
 async fn a_leader_with_a_full_disk_hands_over() {
     require("volumes", disk::works());
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::like_patroni(2) };
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it fills volumes")).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let volume = leader.dir.join("disk");
@@ -53,7 +53,7 @@ async fn a_leader_with_a_full_disk_hands_over() {
 async fn a_standby_with_a_full_disk_votes() {
     require("volumes", disk::works());
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it fills volumes")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     disk::fill(&replicas[0].dir.join("disk")).unwrap();
     cluster.wait_log(replicas[0], "Postgres is out of disk space", LONG).await.unwrap();
@@ -69,7 +69,7 @@ async fn a_dead_standby_does_not_fill_the_other_disks() {
     require("volumes", disk::works());
     let small = json!({"postgresql": {"parameters": {"min_wal_size": "32MB", "wal_keep_size": "16MB"}}});
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) }.dcs(&small);
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it fills volumes")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let slot =
         format!("select restart_lsn from pg_replication_slots where slot_name = '{}'", replicas[0].name);
@@ -111,7 +111,7 @@ async fn a_dead_standby_does_not_fill_the_other_disks() {
 async fn an_old_data_directory_is_deleted_from_a_full_disk() {
     require("volumes", disk::works());
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
-    let cluster = Cluster::healthy(spec.local(&quarantine::users())).await.unwrap();
+    let cluster = Cluster::healthy(spec.local(&quarantine::users()).own("it fills volumes")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (node, volume) = (replicas[0], replicas[0].dir.join("disk"));
     quarantine::reinitialize(&cluster, node, leader).await;
@@ -133,7 +133,7 @@ async fn an_old_data_directory_is_deleted_from_a_full_disk() {
 async fn a_rewind_that_fails_on_a_full_disk_is_repeated() {
     require("volumes", disk::works());
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) };
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it fills volumes")).await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
     let wait = "[ $1 = --version ] || { touch $0.waits; until [ -e $0.done ]; do sleep 0.1; done; }";
     let done = stand_in(&cluster, old, "pg_rewind", wait).await.unwrap();

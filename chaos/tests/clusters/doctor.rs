@@ -12,6 +12,8 @@ use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
+use crate::{ONE, THREE};
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends of files that the running daemon may create at any time. It replaces its files with temporary
@@ -45,7 +47,7 @@ fn names(node: &ClusterNode) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn a_running_node_has_no_problems() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = &cluster.nodes[0];
     let before = names(node);
     let said = doctor(&cluster.binary("matriarch"), node).await;
@@ -71,7 +73,7 @@ async fn finds(cluster: &Cluster, settings: &Value, undo: &Value, words: &str) {
 
 #[tokio::test]
 async fn each_fault_of_a_host_has_its_line() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(1).own("its member is never started")).await.unwrap();
     let (node, matriarch) = (&cluster.nodes[0], cluster.binary("matriarch"));
     let good = doctor(&matriarch, node).await;
     assert_eq!(good.code, Some(0), "{}{}", good.out, good.err);
@@ -129,7 +131,10 @@ async fn each_fault_of_a_host_has_its_line() {
 #[tokio::test]
 async fn a_silent_member_and_a_failing_archive_are_reported() {
     let archive = |command: &str| json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&archive("false"))).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(2).dcs(&archive("false")).own("archive_mode needs a restart"))
+            .await
+            .unwrap();
     let matriarch = cluster.binary("matriarch");
     let (leader, others) = cluster.roles().await.unwrap();
     let says = async |words: &str| {
@@ -160,7 +165,8 @@ async fn a_silent_member_and_a_failing_archive_are_reported() {
 async fn an_archive_command_that_does_not_exist_is_reported() {
     let archive =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "/not/there %p"}}});
-    let cluster = Cluster::healthy(Spec::generated(1).dcs(&archive)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(1).dcs(&archive).own("its archive fails for good")).await.unwrap();
     let node = &cluster.nodes[0];
     let segment = node.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
     let ready = std::fs::File::open(node.data().join(format!("pg_wal/archive_status/{segment}.ready")));
@@ -170,7 +176,7 @@ async fn an_archive_command_that_does_not_exist_is_reported() {
 
 #[tokio::test]
 async fn the_faults_of_an_embedded_store_are_reported() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, others) = cluster.roles().await.unwrap();
     let (dead, matriarch) = (others[0], cluster.binary("matriarch"));
     dead.kill();

@@ -7,9 +7,11 @@ use matriarch_chaos::cluster::process::{self, ProgramOutput};
 use matriarch_chaos::cluster::setup;
 use matriarch_chaos::cluster::test_slot::TestSlot;
 use matriarch_chaos::drill::operator::Operator;
-use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_chaos::until;
 use matriarch_dcs::Moment;
 use serde_json::json;
+
+use crate::TWO;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -72,7 +74,7 @@ async fn an_acknowledged_row_that_vanished_fails_the_drill() {
 /// The shell prompt shows the node's current role, or UNKNOWN if the daemon does not answer.
 #[tokio::test]
 async fn prompts_change_with_the_roles() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = TWO.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (one, other) =
         (Operator::on(&cluster, leader).await.unwrap(), Operator::on(&cluster, replicas[0]).await.unwrap());

@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime};
 use matriarch_chaos::cluster::embedded::{leading_member, store_members};
 use matriarch_chaos::cluster::spec::store_address;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, holds_for, until};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
-use crate::THREE;
+use crate::{THREE, TWO};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -142,7 +142,7 @@ async fn a_voter_that_is_away_is_told() {
 /// Two of three nodes start. They wait and log which member is missing.
 #[tokio::test]
 async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
-    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(3).own("it tests a first start")).await.unwrap();
     let [first, second, third] = &cluster.nodes[..] else { panic!("three nodes") };
     first.start().unwrap();
     second.start().unwrap();
@@ -164,7 +164,10 @@ async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
 /// becomes a cluster of one node.
 #[tokio::test]
 async fn a_node_without_a_store_is_no_cluster_unless_it_is_single_on_purpose() {
-    let cluster = Cluster::in_slot(Spec::generated(1).local(&json!({"raft": null}))).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).local(&json!({"raft": null})).own("it tests a first start"))
+            .await
+            .unwrap();
     let node = &cluster.nodes[0];
     node.start().unwrap();
     let host = node.postgres.ip().to_string();
@@ -189,7 +192,7 @@ async fn a_node_without_a_store_is_no_cluster_unless_it_is_single_on_purpose() {
 /// Two nodes and a witness survive the loss of one node. The witness needs little memory.
 #[tokio::test]
 async fn two_nodes_and_a_witness_survive_the_leader() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = TWO.lend().await.unwrap();
     let witness = cluster.witness.as_ref().unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
@@ -236,18 +239,16 @@ fn written(cluster: &Cluster) -> BTreeMap<PathBuf, SystemTime> {
 /// An idle cluster writes nothing to its store. Health checks must not treat this as a lost store.
 #[tokio::test]
 async fn a_quiet_store_is_not_a_lost_one() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    tokio::time::sleep(cluster.ttl() * 3 / 2).await;
-    // If the server is too busy to answer, its state is unknown for a moment.
-    let well = until(TIMEOUT, "health checks as before", async || {
-        for replica in &replicas {
-            anyhow::ensure!(replica.code("/quorum").await == 200, "/quorum on {}", replica.name);
-            anyhow::ensure!(replica.code("/cluster").await == 200, "/cluster on {}", replica.name);
+    let cluster = THREE.lend().await.unwrap().without_clients("each write moves the position in the store");
+    let (leader, _) = cluster.roles().await.unwrap();
+    let well = holds_for(cluster.ttl() * 3 / 2, "every member knows the leader", async || {
+        for node in &cluster.nodes {
+            let said = node.get("/patroni").await?.json();
+            anyhow::ensure!(said.get("cluster_unlocked").is_none(), "{said}");
+            anyhow::ensure!(node.name == leader.name || said["quorum_standby"] == true, "{said}");
+            anyhow::ensure!(node.get("/cluster").await?.status == 200, "/cluster on {}", node.name);
         }
-        let said = leader.get("/patroni").await?.json();
-        anyhow::ensure!(said.get("cluster_unlocked").is_none(), "{said}");
-        Ok(Some(()))
+        Ok(true)
     });
     cluster.explain(well.await).unwrap();
 }

@@ -72,7 +72,7 @@ async fn ctl(cluster: &Cluster, args: &[&str]) -> String {
 /// Another member is removed, refused with its old directory, and rejoins with an empty one.
 #[tokio::test]
 async fn a_member_is_added_and_another_removed_under_writes() {
-    let mut cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let mut cluster = Cluster::healthy(Spec::generated(3).own("its members change")).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let before = epoch(&cluster).await;
     let mut addresses: Vec<String> = (0..4).map(|index| store_address(index, cluster.net())).collect();

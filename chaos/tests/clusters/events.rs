@@ -47,7 +47,9 @@ pub async fn event(cluster: &Cluster, node: &ClusterNode, kind: &str) -> Value {
 
 #[tokio::test]
 async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members send events from their start"))
+        .await
+        .unwrap();
     cluster.nodes.iter().for_each(listen);
     cluster.nodes[0].start().unwrap();
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();
@@ -109,7 +111,11 @@ async fn receive(listener: TcpListener, bodies: mpsc::UnboundedSender<Value>) {
 
 #[tokio::test]
 async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).local(&users()).own("its members send events from their start"),
+    )
+    .await
+    .unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (bodies, mut received) = mpsc::unbounded_channel();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, until};
+use matriarch_chaos::{Cluster, ClusterNode, holds_for, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -155,11 +155,12 @@ async fn a_member_that_must_not_lead_does_not() {
     next.kill();
     // Only members with `nofailover` are left. They must stay replicas for longer than a lease.
     let ttl = cluster.ttl();
-    let wrong = until(ttl + Duration::from_secs(4), "no", async || {
-        let led = barred.code("/primary").await == 200 || leader.code("/primary").await == 200;
-        Ok(led.then_some(()))
-    });
-    assert!(wrong.await.is_err(), "a member tagged nofailover was promoted");
+    let stays =
+        holds_for(ttl + Duration::from_secs(4), "no member with nofailover is promoted", async || {
+            let sql = "select pg_is_in_recovery()";
+            Ok(barred.cell(sql).await? == "t" && leader.cell(sql).await? == "t")
+        });
+    cluster.explain(stays.await).unwrap();
     next.start().unwrap();
     admit(&cluster, &[barred, leader]).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

@@ -44,7 +44,7 @@ async fn postgres_brings_logical_slots_to_standbys() {
         "postgresql": {"parameters": {"wal_level": "logical", "synchronized_standby_slots": "n1,n2,n3"}},
     });
     let spec = Spec { postgres: Some(postgres), ..Spec::generated(3).dcs(&dcs) };
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("wal_level needs a restart")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let says = async |node: &ClusterNode, sql: &str, wanted: &str| {
         cluster.wait_answer(node, sql, wanted, TIMEOUT).await.unwrap();

@@ -6,29 +6,36 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::store::ClusterStore;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_chaos::{
+    BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
+};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::LIKE_PATRONI;
+
 const LONG: Duration = Duration::from_secs(120);
 const TTL: Duration = Duration::from_secs(10);
 
-/// Three nodes with failsafe mode.
-fn spec() -> Spec {
-    let times = json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true});
-    Spec::like_patroni(3).dcs(&times)
+/// Failsafe mode, with the times of Patroni.
+fn settings() -> Value {
+    json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true})
 }
 
-/// The same with three etcd members, which can be killed.
-fn on_three_etcd() -> Spec {
-    let times = json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true});
-    Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&times)
+/// Its etcd members can be killed.
+static ON_THREE_ETCD: StandingCluster = StandingCluster::new(|| Spec { etcd: 3, ..Spec::like_patroni(3) });
+
+/// The settings, with a cycle each second.
+fn quick_settings() -> Value {
+    let mut settings = settings();
+    settings["loop_wait"] = json!(1);
+    settings
 }
 
-/// Starts a cluster and its clients. Waits until the failsafe key lists every member on every node.
-async fn start(spec: Spec) -> (Cluster, Workload) {
-    let cluster = Cluster::healthy(spec).await.unwrap();
+/// Borrows a cluster and starts clients. Waits until the failsafe key lists every member on every node.
+async fn start(kind: &'static StandingCluster, settings: &Value) -> (BorrowedCluster, Workload) {
+    let cluster = kind.lend_with(settings).await.unwrap();
     let mut workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     for server in cluster.servers() {
         workload.add_client(&[server], Duration::from_millis(20));
@@ -94,7 +101,7 @@ async fn nothing_lost(workload: Workload, node: &ClusterNode) {
 /// leads on the same timeline when the store is back (P220, F54, F72).
 #[tokio::test]
 async fn writes_go_on_without_the_store_while_all_members_agree() {
-    let (cluster, workload) = start(on_three_etcd()).await;
+    let (cluster, workload) = start(&ON_THREE_ETCD, &settings()).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
@@ -127,8 +134,7 @@ async fn writes_go_on_without_the_store_while_all_members_agree() {
 /// Writes continue (F72).
 #[tokio::test]
 async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
-    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) };
-    let (cluster, workload) = start(spec.dcs(&json!({"failsafe_mode": null}))).await;
+    let (cluster, workload) = start(&ON_THREE_ETCD, &json!({"failsafe_mode": null})).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
@@ -153,7 +159,7 @@ async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
 /// of a cascading replica (P220).
 #[tokio::test]
 async fn writes_go_on_while_the_store_is_frozen() {
-    let (cluster, workload) = start(spec().dcs(&json!({"loop_wait": 1}))).await;
+    let (cluster, workload) = start(&LIKE_PATRONI, &quick_settings()).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     others[1].edit(&json!({"tags": {"replicatefrom": others[0].name}})).unwrap();
@@ -196,7 +202,11 @@ async fn writes_go_on_while_the_store_is_frozen() {
 #[tokio::test]
 async fn the_record_is_kept_by_leaders_that_take_writes() {
     let times = json!({"failsafe_mode": true});
-    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&times)).await.unwrap();
+    let cluster = Cluster::healthy(
+        Spec::like_patroni(2).dcs(&times).own("the leader must be left alone in the record"),
+    )
+    .await
+    .unwrap();
     let (leader, others) = cluster.roles().await.unwrap();
     let newcomer = others[0];
     let lists = async || {
@@ -222,7 +232,7 @@ async fn the_record_is_kept_by_leaders_that_take_writes() {
 /// leads again with every row when the store is back (P221).
 #[tokio::test]
 async fn without_a_majority_writes_end_within_the_lease() {
-    let (cluster, workload) = start(spec().dcs(&json!({"loop_wait": 1}))).await;
+    let (cluster, workload) = start(&LIKE_PATRONI, &quick_settings()).await;
     let (leader, others) = cluster.roles().await.unwrap();
     // Stop only the daemon. The embedded store keeps its majority until it is frozen.
     others.iter().for_each(|other| other.signal(Signal::STOP));
@@ -247,7 +257,7 @@ async fn without_a_majority_writes_end_within_the_lease() {
 /// before the first promise ends.
 #[tokio::test]
 async fn a_frozen_leader_is_fenced_before_the_promises_end() {
-    let (cluster, workload) = start(spec()).await;
+    let (cluster, workload) = start(&LIKE_PATRONI, &settings()).await;
     let (leader, others) = cluster.roles().await.unwrap();
     cluster.store.freeze().unwrap();
     leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
@@ -274,7 +284,7 @@ async fn a_frozen_leader_is_fenced_before_the_promises_end() {
 /// even if its daemon was restarted (F54).
 #[tokio::test]
 async fn a_member_takes_over_when_its_promise_has_ended() {
-    let (cluster, workload) = start(Spec::like_patroni(3).dcs(&spec().dcs)).await;
+    let (cluster, workload) = start(&LIKE_PATRONI, &settings()).await;
     let (leader, others) = cluster.roles().await.unwrap();
     cluster.store.freeze().unwrap();
     leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
@@ -304,7 +314,7 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
     let times = json!({"ttl": ttl.as_secs(), "loop_wait": 1, "retry_timeout": 9, "failsafe_mode": true});
     let nodes = vec![HaProgram::Matriarch, HaProgram::Patroni];
     let spec = Spec { nodes, ..Spec::like_patroni(2) }.dcs(&times);
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("one member runs Patroni")).await.unwrap();
     cluster.nodes[0].start().unwrap();
     cluster.wait_leader(&[], LONG).await.unwrap();
     cluster.nodes[1].start().unwrap();
@@ -335,8 +345,7 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
 /// is back, the same node leads on the same timeline, and its first commits wait for the synchronous standby (F72).
 #[tokio::test]
 async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
-    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&json!({"synchronous_mode": true}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = ON_THREE_ETCD.lend_with(&json!({"synchronous_mode": true})).await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
@@ -364,7 +373,7 @@ async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
 /// to do (F85).
 #[tokio::test]
 async fn a_full_store_is_logged_and_causes_no_demotion() {
-    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&json!({"ttl": 10}))).await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());

@@ -30,8 +30,8 @@ async fn start() -> (BorrowedCluster, Workload) {
 /// The `ttl` is lowered while a node leads. The old, longer lease must not remain in force.
 #[tokio::test]
 async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time() {
-    let spec = Spec::generated(3).lease_only("the lease must run out").dcs(&json!({"ttl": 30}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
+    change_ttl(&cluster, 30).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     let key = cluster.key("leader");
@@ -86,7 +86,10 @@ async fn the_deadline_of_the_daemon_before_does_not_end_a_crash_recovery() {
     let archive = "while [ -e ../../hang ]; do sleep 0.1; done";
     let parameters =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
-    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&parameters)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(2).dcs(&parameters).own("archive_mode needs a restart"))
+            .await
+            .unwrap();
     let old = cluster.roles().await.unwrap().0;
     // The repair waits for the archive.
     std::fs::write(cluster.dir().join("hang"), "").unwrap();

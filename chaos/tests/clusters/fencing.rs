@@ -7,14 +7,14 @@ use std::time::Duration;
 use matriarch_chaos::workload::InsertRecord;
 use matriarch_chaos::workload::verified::one_writer;
 use matriarch_chaos::{
-    BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until,
+    BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
 };
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::ttl_change::change_ttl;
-use crate::{LIKE_PATRONI, THREE};
+use crate::{LIKE_PATRONI, ONE, THREE};
 
 const LONG: Duration = Duration::from_secs(90);
 /// Until then a node must notice that its server is frozen. It needs one second, and more on a busy
@@ -23,7 +23,7 @@ const SOON: Duration = Duration::from_secs(3);
 
 /// Starts a cluster with one client for all servers and one for each server. The latter detect a
 /// second primary.
-async fn start(shared: &'static SharedCluster) -> (BorrowedCluster, Workload) {
+async fn start(shared: &'static StandingCluster) -> (BorrowedCluster, Workload) {
     let cluster = shared.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
@@ -226,7 +226,11 @@ async fn a_handed_over_postgres_runs_on() {
 #[tokio::test]
 async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
     let spec = Spec::like_patroni(1).dcs(&json!({"ttl": 60}));
-    let cluster = Cluster::healthy(spec.local(&json!({"tags": {"site": "a"}}))).await.unwrap();
+    let cluster = Cluster::healthy(
+        spec.local(&json!({"tags": {"site": "a"}})).own("its only member has a tag, and etcd"),
+    )
+    .await
+    .unwrap();
     let leader = &cluster.nodes[0];
     let hand_over = async || {
         assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
@@ -270,7 +274,7 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
 #[tokio::test]
 async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
     let spec = Spec::generated(1).dcs(&json!({"ttl": 60}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("its member gets another address")).await.unwrap();
     let leader = &cluster.nodes[0];
     // All tests share this host, so no other address may use the port. Outgoing connections use higher ones.
     let port = (18008..19000).find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()).unwrap();
@@ -361,7 +365,7 @@ async fn other(cluster: &Cluster, of: &ClusterNode, name: &str, patch: &Value) -
 /// (P161, F148).
 #[tokio::test]
 async fn a_second_daemon_is_refused() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = cluster.roles().await.unwrap().0;
     let pid = node.postmaster();
     let host = |last: u8| {
@@ -410,7 +414,8 @@ async fn a_second_daemon_is_refused() {
 /// another node takes over (F108).
 #[tokio::test]
 async fn a_hung_disk_causes_a_failover() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).own("the disk of one member hangs for good")).await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let pipe = leader.dir.join("data.rewind");

@@ -27,7 +27,8 @@ async fn wait_status(cluster: &Cluster, node: &ClusterNode, path: &str, status: 
 
 #[tokio::test]
 async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).own("it changes the catalog of collations")).await.unwrap();
     let (first, others) = cluster.roles().await.unwrap();
     let second = others[0];
     // Each member finds the library in a directory of its own.
@@ -118,7 +119,8 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
 
 #[tokio::test]
 async fn a_leader_with_new_libraries_takes_no_write_before_its_indexes_are_checked() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(1).own("it changes the catalog of collations")).await.unwrap();
     let node = &cluster.nodes[0];
     let pretend_upgrade = || {
         let file = node.data().with_extension("collations");

@@ -42,7 +42,8 @@ fn yaml(text: &str) -> Value {
 /// One node, not started, with `ttl`, `loop_wait` and `retry_timeout` values that Patroni accepts.
 async fn one() -> (Cluster, PathBuf) {
     let times = json!({"ttl": 20, "loop_wait": 1, "retry_timeout": 3});
-    let cluster = Cluster::in_slot(Spec::like_patroni(1).dcs(&times)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(1).dcs(&times).own("it tests a first start")).await.unwrap();
     let matriarch = cluster.binary("matriarch");
     (cluster, matriarch)
 }
@@ -88,7 +89,7 @@ async fn a_sample_is_valid_for_patroni_and_matriarch() {
 /// embedded store. The password files are private, and all nodes share them.
 #[tokio::test]
 async fn a_new_cluster_starts_from_its_generated_files() {
-    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(3).own("it tests a first start")).await.unwrap();
     let user = RunAs::choose().unwrap();
     user.own(cluster.dir()).unwrap();
     let members: Vec<String> =

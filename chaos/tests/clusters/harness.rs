@@ -9,14 +9,19 @@ use matriarch_chaos::fault::{
 use matriarch_chaos::{Cluster, HaProgram, Spec, Workload, until};
 use matriarch_dcs::Moment;
 
+use crate::TWO;
+
 const LONG: Duration = Duration::from_secs(120);
 
 /// The harness kills the leader, sees the failover, counts the rows and brings the old leader back.
 /// At the end it must leave no processes, files or shared memory.
 #[tokio::test]
 async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(3).run_by(HaProgram::Patroni).with_haproxy()).await.unwrap();
+    let cluster = Cluster::healthy(
+        Spec::like_patroni(3).run_by(HaProgram::Patroni).with_haproxy().own("it tests the end of a cluster"),
+    )
+    .await
+    .unwrap();
     let dir = cluster.dir().to_path_buf();
     let leader = cluster.roles().await.unwrap().0;
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
@@ -57,7 +62,7 @@ async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "files tell their age by the wall clock")]
 async fn a_living_server_keeps_its_shared_memory() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = TWO.lend().await.unwrap();
     let (_, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     node.kill_coordinator();
@@ -74,7 +79,8 @@ async fn a_living_server_keeps_its_shared_memory() {
 /// faults run in their own thread, because such a wait would block it.
 #[tokio::test]
 async fn a_daemon_can_be_killed_whose_thread_is_held() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(1).own("the cluster moves to another thread")).await.unwrap();
     let faults = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {

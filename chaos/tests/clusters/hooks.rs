@@ -45,7 +45,8 @@ async fn wait_noted(cluster: &Cluster, node: &ClusterNode, lines: &[&str]) {
 /// server stops (P216). They do not see the daemon's variables (P118).
 #[tokio::test]
 async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(2).own("its members have hooks from their start")).await.unwrap();
     let scope = cluster.key("").split('/').nth(2).unwrap().to_owned();
     for node in &cluster.nodes {
         let callback = script(node, "callback", "");
@@ -106,7 +107,8 @@ async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
 /// takes it (P215).
 #[tokio::test]
 async fn a_failing_pre_promote_leaves_the_lead_to_another() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(3).own("its members have hooks from their start")).await.unwrap();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     let refuses = script(n2, "pre_promote", "echo the old disk is not fenced >&2\nexit 1");
     n2.edit(&json!({"postgresql": {"pre_promote": refuses}, "tags": {"failover_priority": 2}})).unwrap();
@@ -137,7 +139,8 @@ async fn a_failing_pre_promote_leaves_the_lead_to_another() {
 /// A service of `Type=notify` tells systemd when it is ready, reloads its file, and stops (P160).
 #[tokio::test]
 async fn systemd_is_told_of_the_start_a_reload_and_the_end() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(1).own("its members have hooks from their start")).await.unwrap();
     let node = &cluster.nodes[0];
     let path = node.dir.join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();

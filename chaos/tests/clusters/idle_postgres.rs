@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::sql::SqlSession;
-use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_chaos::until;
 use rustix::process::Signal;
 use serde_json::json;
+
+use crate::{THREE, TWO};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -19,11 +21,14 @@ async fn a_waiting_commit_returns_when_another_standby_becomes_synchronous() {
         "hot_standby_feedback": "off", "autovacuum": "off",
     });
     let settings = json!({"synchronous_mode": true, "postgresql": {"parameters": parameters}});
-    let cluster = Cluster::healthy(Spec::generated(3).dcs(&settings)).await.unwrap();
+    let cluster =
+        THREE.lend_with(&settings).await.unwrap().without_clients("no other WAL may wake the commit");
     let (leader, replicas) = cluster.roles().await.unwrap();
     let synchronous = until(TIMEOUT, "a synchronous standby", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?.map(|key| key.value).unwrap_or_default();
-        Ok(replicas.iter().find(|replica| record.contains(&replica.name)))
+        let name =
+            leader.cell("select application_name from pg_stat_replication where sync_state = 'sync'").await?;
+        Ok(replicas.iter().find(|replica| replica.name == name && record.contains(&name)))
     });
     let synchronous = cluster.explain(synchronous.await).unwrap();
     // The background writer would write a WAL record within 15 s. The WAL writer pauses for `wal_writer_delay`.
@@ -46,7 +51,7 @@ async fn a_waiting_commit_returns_when_another_standby_becomes_synchronous() {
 /// has no upstream and no clients.
 #[tokio::test]
 async fn the_postmaster_of_a_standby_without_a_wal_receiver_is_woken() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = TWO.lend().await.unwrap().without_clients("no client may wake the postmaster");
     let standby = cluster.roles().await.unwrap().1[0];
     standby.edit(&json!({"tags": {"nostream": true}})).unwrap();
     standby.signal(Signal::HUP);

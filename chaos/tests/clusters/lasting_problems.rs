@@ -15,7 +15,9 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// files of the logging collector.
 #[tokio::test]
 async fn a_failing_archive_a_standby_without_wal_and_unusable_settings_are_told() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its archive and one standby fail for good"))
+        .await
+        .unwrap();
     let away = shared(&cluster, "archive").join("away");
     let archive = json!({"archive_mode": "on", "logging_collector": "on", "archive_command": format!("test ! -e {}", away.display())});
     for node in &cluster.nodes {

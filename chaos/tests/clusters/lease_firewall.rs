@@ -6,7 +6,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::hosts::{HostKind, netns};
 use matriarch_chaos::cluster::process::signal;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -19,8 +19,9 @@ const LONG: Duration = Duration::from_secs(90);
 /// Each node has a network of its own, and its fencer may write rules.
 async fn start() -> Cluster {
     require("namespaces", netns::works().await);
-    let spec = Spec { hosts: HostKind::Namespaces, ..Spec::like_patroni(3) };
-    let spec = spec.dcs(&HaProgram::Matriarch.fastest());
+    let spec =
+        Spec { hosts: HostKind::Namespaces, ..Spec::generated(3) }.own("its files require the firewall");
+
     let spec = spec.local(&json!({"matriarch": {"lease_firewall": "required"}}));
     Cluster::healthy(spec).await.unwrap()
 }
@@ -63,8 +64,11 @@ async fn the_kernel_ends_the_lease_of_a_frozen_node() {
 async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
     require("namespaces", netns::works().await);
     let spec = Spec::generated(1).with_hosts(HostKind::Namespaces);
-    let cluster =
-        Cluster::healthy(spec.local(&json!({"postgresql": {"use_unix_socket": false}}))).await.unwrap();
+    let cluster = Cluster::healthy(
+        spec.local(&json!({"postgresql": {"use_unix_socket": false}})).own("its only member has no socket"),
+    )
+    .await
+    .unwrap();
     let node = &cluster.nodes[0];
     let wait_until_open = async |is_open: bool| {
         let what = if is_open { "an open port" } else { "a closed port" };
@@ -87,7 +91,8 @@ async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
 /// Without the permission, a node that requires the firewall does not lead.
 #[tokio::test]
 async fn a_node_without_its_required_firewall_does_not_lead() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(2).own("one member starts with other settings")).await.unwrap();
     let [barred, other] = &cluster.nodes[..] else { panic!("two nodes") };
     barred.edit(&json!({"matriarch": {"lease_firewall": "required"}})).unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, holds_for, until};
 use serde_json::json;
+
+use crate::LIKE_PATRONI;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,7 +44,7 @@ async fn goes_on(cluster: &Cluster, leader: &ClusterNode, span: Duration) -> any
 /// says what to do. A reload with the right password repairs it.
 #[tokio::test]
 async fn a_refused_login_costs_no_writes() {
-    let cluster = Cluster::healthy(strict()).await.unwrap();
+    let cluster = Cluster::healthy(strict().own("its files have other access rules")).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     known(&cluster, "another").await.unwrap();
@@ -63,16 +65,18 @@ async fn a_refused_login_costs_no_writes() {
 #[tokio::test]
 async fn a_daemon_that_cannot_log_in_leaves_the_primary_alone() {
     // The daemon must be back before its lease expires, so the `ttl` is long.
-    let cluster = Cluster::healthy(strict().dcs(&json!({"ttl": 20}))).await.unwrap();
+    let cluster =
+        Cluster::healthy(strict().dcs(&json!({"ttl": 20})).own("its files have other access rules"))
+            .await
+            .unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let postmaster = leader.postmaster();
     leader.edit(&json!({"postgresql": {"authentication": {"superuser": {"password": "another"}}}})).unwrap();
     leader.kill_coordinator();
     leader.start().unwrap();
-    let ended = until(cluster.ttl() * 3 / 2, "its end", async || {
-        Ok((leader.postmaster() != postmaster).then_some(()))
-    });
-    assert!(ended.await.is_err(), "{}", cluster.report());
+    let stays =
+        holds_for(cluster.ttl() * 3 / 2, "the same server", async || Ok(leader.postmaster() == postmaster));
+    cluster.explain(stays.await).unwrap();
     leader.sql("select 1").await.unwrap();
     let serves =
         until(TIMEOUT, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
@@ -98,7 +102,7 @@ async fn a_daemon_that_cannot_log_in_leaves_the_primary_alone() {
 /// restarted.
 #[tokio::test]
 async fn a_replica_without_its_shared_memory_is_started_again() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let postmaster = replica.postmaster().unwrap();
@@ -126,7 +130,7 @@ async fn a_member_that_others_let_in_for_replication_only_comes_back() {
         "host replication all all scram-sha-256",
     ];
     let spec = Spec::like_patroni(2).local(&json!({"postgresql": {"pg_hba": rules}}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("its files have other access rules")).await.unwrap();
     for _ in 0..2 {
         let (leader, replicas) = cluster.roles().await.unwrap();
         assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));

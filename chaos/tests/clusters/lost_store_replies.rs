@@ -145,7 +145,9 @@ async fn pass(node: TcpStream, store: SocketAddr, wires: Arc<ProxyState>) {
 /// Starts three nodes, of which the first leads. The node with index `behind` reaches the store
 /// through the proxy.
 async fn start(behind: usize) -> (Cluster, StoreProxy, Workload) {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members reach the store through a relay"))
+        .await
+        .unwrap();
     let line = StoreProxy::to((cluster.net().front(1), ETCD).into()).await;
     let hosts = [line.address.to_string()];
     cluster.nodes[behind].edit(&json!({"etcd3": {"hosts": hosts, "use_proxies": true}})).unwrap();

@@ -1,6 +1,6 @@
 //! Tests of clusters with real Postgres, etcd, HAProxy and Patroni, one file per subject.
 //! `cargo test-clusters` runs them.
-//! They are one program, so that tests can share clusters (`matriarch_chaos::SharedCluster`) and run side by side.
+//! They are one program, so that tests can share clusters (`matriarch_chaos::StandingCluster`) and run side by side.
 
 #![allow(
     clippy::unwrap_used,
@@ -10,7 +10,8 @@
     reason = "a panic is a failed test, in its helpers too"
 )]
 
-use matriarch_chaos::{SharedCluster, Spec};
+use matriarch_chaos::cluster::hosts::HostKind;
+use matriarch_chaos::{Spec, StandingCluster};
 
 use crate::common::{backups, divergence, requirements, succession};
 
@@ -118,8 +119,14 @@ mod wait_for_store;
 mod watchdog;
 mod with_patroni;
 
-/// Three nodes that many tests share. A test must restore the nodes' files when it has changed
-/// them.
-static THREE: SharedCluster = SharedCluster::new(|| Spec::generated(3));
-/// The same for tests in which the lease must run out, commits must not wait, or etcd fails.
-static LIKE_PATRONI: SharedCluster = SharedCluster::new(|| Spec::like_patroni(3));
+/// The standing clusters that many tests share. A file has its own kind if only its tests need that.
+static ONE: StandingCluster = StandingCluster::new(|| Spec::generated(1));
+/// With a witness.
+static TWO: StandingCluster = StandingCluster::new(|| Spec::generated(2));
+static THREE: StandingCluster = StandingCluster::new(|| Spec::generated(3));
+static IN_NAMESPACES: StandingCluster =
+    StandingCluster::new(|| Spec::generated(3).with_hosts(HostKind::Namespaces));
+static ON_ETCD: StandingCluster =
+    StandingCluster::new(|| Spec::generated(3).on_etcd("the store outlives most nodes, or fails alone"));
+/// For parity, and for tests in which the lease must run out, or commits must not wait.
+static LIKE_PATRONI: StandingCluster = StandingCluster::new(|| Spec::like_patroni(3));

@@ -8,6 +8,7 @@ use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::ONE;
 use crate::backups::done;
 use crate::divergence::diverge;
 use crate::fitness::wait_defect;
@@ -67,7 +68,7 @@ async fn postgres_19() {
 #[tokio::test]
 #[cfg_attr(skip = "second-postgres", ignore = "MATRIARCH_SKIP")]
 async fn a_reload_reads_the_version_of_new_programs() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = &cluster.nodes[0];
     let same = cluster.dir().join("same-version");
     std::os::unix::fs::symlink(&cluster.tools.postgres, &same).unwrap();
@@ -94,7 +95,7 @@ async fn tour(major: u32) {
         "postgresql": {"parameters": {"wal_level": "logical"}},
     });
     let spec = Spec { postgres: Some(postgres), ..Spec::generated(3).with_real_initdb().dcs(&dcs) };
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it has another version of Postgres")).await.unwrap();
     slot_everywhere(&cluster, major).await;
     recovery_parameters_follow(&cluster, major).await;
     let (leader, _) = cluster.roles().await.unwrap();

@@ -80,7 +80,7 @@ async fn migrate(cluster: &mut Cluster, program: HaProgram, workload: &Workload)
 #[tokio::test]
 async fn a_cluster_of_patroni_becomes_matriarchs_and_patronis_again() {
     let spec = Spec::like_patroni(3).run_by(HaProgram::Patroni).dcs(&json!({"synchronous_mode": true}));
-    let mut cluster = Cluster::healthy(spec).await.unwrap();
+    let mut cluster = Cluster::healthy(spec.own("it begins with Patroni")).await.unwrap();
     let read = |cluster: &Cluster| -> Vec<String> {
         cluster.nodes.iter().map(|node| std::fs::read_to_string(node.file()).unwrap()).collect()
     };

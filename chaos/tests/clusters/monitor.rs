@@ -5,6 +5,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 
+use crate::THREE;
 use crate::backups::{done, refused};
 use crate::custom_methods::start_by_hand;
 use crate::events::{event, listen};
@@ -30,7 +31,8 @@ async fn prints(cluster: &Cluster, command: &str, words: &str) {
 
 #[tokio::test]
 async fn a_lock_and_a_lost_primary_are_reported_with_their_causes() {
-    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(2).own("its members send events from their start")).await.unwrap();
     cluster.nodes.iter().for_each(listen);
     cluster.nodes.iter().for_each(|node| node.start().unwrap());
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
@@ -66,7 +68,7 @@ async fn a_lock_and_a_lost_primary_are_reported_with_their_causes() {
 
 #[tokio::test]
 async fn a_stopped_leader_starts_as_a_standby_and_its_promotion_is_reported() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).own("it ends with two primaries")).await.unwrap();
     let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.stop(TIMEOUT).await.unwrap();
     cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
@@ -79,7 +81,7 @@ async fn a_stopped_leader_starts_as_a_standby_and_its_promotion_is_reported() {
 /// In a pause, the daemon would not stop a second primary.
 #[tokio::test]
 async fn after_a_power_loss_and_a_pause_the_former_leader_starts_as_a_standby() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.kill();
     cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
@@ -94,7 +96,7 @@ async fn after_a_power_loss_and_a_pause_the_former_leader_starts_as_a_standby() 
 
 #[tokio::test]
 async fn the_maintenance_window_does_a_pending_restart() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).own("max_connections needs a restart")).await.unwrap();
     done(&cluster, &["edit-config", "--pg", "max_connections=123", "--force"]).await;
     prints(&cluster, "list", "max_connections").await;
     done(&cluster, &["edit-config", "--set", "maintenance.schedule=0 * * * *", "--force"]).await;

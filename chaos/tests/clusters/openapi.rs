@@ -41,7 +41,11 @@ fn schema<'a>(document: &'a Value, path: &str, method: &str, code: u16) -> Optio
 
 #[tokio::test]
 async fn a_client_is_generated_and_all_answers_have_their_schema() {
-    let cluster = Cluster::healthy(Spec::generated(3).local(&users())).await.unwrap();
+    let cluster = Cluster::healthy(
+        Spec::generated(3).local(&users()).own("its members have users, and it calls every command"),
+    )
+    .await
+    .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let document = leader.get("/openapi.json").await.unwrap().json();

@@ -74,7 +74,7 @@ async fn interrupt_switchover(east: &Cluster, west: &Cluster, file: &str) {
 #[tokio::test]
 async fn two_clusters_change_places_and_a_lost_one_follows() {
     let spec = || Spec::like_patroni(2).dcs(&json!({"synchronous_mode": "quorum"}));
-    let east = Cluster::healthy(spec()).await.unwrap();
+    let east = Cluster::healthy(spec().own("it gets a partner or a follower")).await.unwrap();
     let (primary, _) = east.roles().await.unwrap();
     primary.sql("create table marks (mark text)").await.unwrap();
     clients::tables(primary).await.unwrap();
@@ -160,7 +160,7 @@ async fn says(cluster: &Cluster, words: &str) {
 
 #[tokio::test]
 async fn a_lost_site_takes_no_writes_although_it_was_never_paired() {
-    let east = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let east = Cluster::healthy(Spec::generated(2).own("it gets a partner or a follower")).await.unwrap();
     let (primary, _) = east.roles().await.unwrap();
     primary.sql("create table marks (mark text)").await.unwrap();
     clients::tables(primary).await.unwrap();
@@ -277,7 +277,8 @@ async fn with_a_fault(clusters: [&Cluster; 2], command: &[&str], random: &mut fa
 async fn new_passwords_reach_the_partner() {
     let minutes = size_of_run("MATRIARCH_TEST_MINUTES", 0);
     let [in_east, in_west] = if minutes == 0 { [1, 1] } else { [3, 2] };
-    let east = Cluster::healthy(Spec::generated(in_east)).await.unwrap();
+    let east =
+        Cluster::healthy(Spec::generated(in_east).own("it gets a partner or a follower")).await.unwrap();
     let (primary, _) = east.roles().await.unwrap();
     primary.sql("create table marks (mark text)").await.unwrap();
     clients::tables(primary).await.unwrap();
@@ -310,7 +311,7 @@ async fn new_passwords_reach_the_partner() {
 
 #[tokio::test]
 async fn a_removed_host_loses_its_sessions_in_both_clusters() {
-    let east = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let east = Cluster::healthy(Spec::generated(2).own("it gets a partner or a follower")).await.unwrap();
     let (primary, standbys) = east.roles().await.unwrap();
     primary.sql("create table marks (mark text)").await.unwrap();
     let hosts: Vec<String> = east.servers().iter().map(|server| server.ip().to_string()).collect();

@@ -9,16 +9,16 @@ use std::time::Duration;
 use anyhow::Context;
 use matriarch_chaos::cluster::process::ProgramOutput;
 use matriarch_chaos::cluster::setup;
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static CLUSTER: SharedCluster = SharedCluster::new(spec);
+static CLUSTER: StandingCluster = StandingCluster::new(spec);
 
 /// For tests that leave old data on disk. `matriarchctl list` shows them, and Patroni has none.
-static WITH_OLD_DATA: SharedCluster = SharedCluster::new(spec);
+static WITH_OLD_DATA: StandingCluster = StandingCluster::new(spec);
 
 fn spec() -> Spec {
     let trust =

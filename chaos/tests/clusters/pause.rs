@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, until};
+use matriarch_chaos::{Cluster, holds_for, until};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
 
@@ -90,14 +90,14 @@ async fn in_pause_a_dead_primary_stays_dead_until_the_pause_ends() {
     let ended = until(TIMEOUT, "its end", async || Ok(leader.postmaster().is_none().then_some(())));
     ended.await.unwrap();
     let ttl = cluster.ttl();
-    let wrong = until(ttl + Duration::from_secs(3), "no", async || {
+    let stays = holds_for(ttl + Duration::from_secs(3), "no daemon acts in a pause", async || {
         let mut promoted = false;
         for replica in &replicas {
             promoted |= replica.cell("select pg_is_in_recovery()").await? == "f";
         }
-        Ok((promoted || leader.postmaster().is_some()).then_some(()))
+        Ok(!promoted && leader.postmaster().is_none())
     });
-    assert!(wrong.await.is_err(), "a daemon acted in pause");
+    cluster.explain(stays.await).unwrap();
     cluster.patch_config_on(leader, &json!({"pause": null})).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

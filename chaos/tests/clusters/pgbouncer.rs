@@ -7,7 +7,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::workload::applications::{ApplicationKind, Applications};
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -16,11 +16,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::ONE;
+
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one statement. It is longer than any pause here.
 pub const STATEMENT: Duration = Duration::from_secs(50);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
+static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
 
 /// The applications of these tests, one of each kind at each address.
 struct PooledClients(Applications);
@@ -111,7 +113,8 @@ async fn switchovers_and_restarts_fail_no_statement() {
 /// login.
 #[tokio::test]
 async fn the_pause_waits_for_a_login_to_the_server() {
-    let cluster = Cluster::in_slot(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::generated(2).own("it delays all logins to its leader")).await.unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let hold = leader.dir.join("hold");
@@ -162,8 +165,13 @@ async fn hold_open(bouncer: &PgBouncer) -> SqlSession {
 /// its own address. The clients have waited, and nothing has failed.
 #[tokio::test]
 async fn another_member_ends_the_pause_of_a_dead_daemon() {
-    let cluster =
-        Cluster::healthy(Spec::generated(3).lease_only("Postgres must outlive its daemon")).await.unwrap();
+    let cluster = Cluster::healthy(
+        Spec::generated(3)
+            .lease_only("Postgres must outlive its daemon")
+            .own("its files turn remote fencing off"),
+    )
+    .await
+    .unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let (leader, _) = cluster.roles().await.unwrap();
@@ -268,7 +276,7 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
 #[tokio::test]
 async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
     // With TLS, PgBouncer 1.18 renews them at each `RELOAD` (chaos/findings/pgbouncer-reload-with-tls.sh).
-    let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(1).own("its only member has no TLS")).await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "server_tls_sslmode = disable").await.unwrap();
     let leader = &cluster.nodes[0];
     let mut section = section(&cluster, &[bouncer.address]);
@@ -297,8 +305,9 @@ async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
 /// PgBouncer's address for the primary is a relay, which follows it late, as a Service does.
 #[tokio::test]
 async fn the_leader_checks_where_a_constant_address_leads() {
-    // The test waits for a line of the log, which a shared cluster may have from an earlier test.
-    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(3).own("it waits for a line that the log has only once"))
+        .await
+        .unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
@@ -387,7 +396,9 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
 /// PgBouncer runs beside the leader, whose daemon dies. So no daemon writes its `address_file` any more.
 #[tokio::test]
 async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).own("it leaves links in the folders of its members"))
+        .await
+        .unwrap();
     let old = cluster.roles().await.unwrap().0;
     // As on separate hosts, this path is another file for each node. For PgBouncer it is that of the leader.
     let file = std::path::Path::new("/proc/self/cwd/primary.ini");
@@ -439,7 +450,7 @@ async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
 /// There is no other member that could end the pause.
 #[tokio::test]
 async fn a_primary_ends_the_pause_although_its_command_fails() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let (leader, bouncer) = (&cluster.nodes[0], PgBouncer::start(&cluster, 0, None, "").await.unwrap());
     let mut section = section(&cluster, &[bouncer.address]);
     (section["config_file"], section["command"], section["pause_timeout"]) =

@@ -6,14 +6,15 @@ use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::fault::processes::StoppedThread;
 use matriarch_chaos::workload::applications::Applications;
-use matriarch_chaos::{Cluster, SharedCluster, Spec, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, Spec, StandingCluster, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::pgbouncer::{STATEMENT, TIMEOUT, configure, wait_for_server};
+use crate::{LIKE_PATRONI, ONE};
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
+static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
 
 /// The longest time that clients may wait in these tests.
 const PAUSE: Duration = Duration::from_secs(20);
@@ -26,7 +27,7 @@ const LONG_LOGIN_RETRY: &str = "server_login_retry = 600";
 /// The lease must run out, so that the pause is long enough to be seen.
 #[tokio::test]
 async fn clients_wait_while_the_host_of_the_leader_is_dead() {
-    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let leader = cluster.roles().await.unwrap().0;
@@ -76,8 +77,8 @@ async fn the_pause_after_a_crash_does_not_need_the_main_thread() {
 }
 
 /// Starts a single node with a PgBouncer.
-async fn single_node() -> (Cluster, PgBouncer) {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+async fn single_node() -> (BorrowedCluster, PgBouncer) {
+    let cluster = ONE.lend().await.unwrap().without_clients("its tests count the logins");
     let bouncer = PgBouncer::start(&cluster, 0, None, LONG_LOGIN_RETRY).await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     (cluster, bouncer)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process::ProgramOutput;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ use crate::pause::wait_pause;
 const TIMEOUT: Duration = Duration::from_secs(60);
 pub const SCOPE: &str = "demo";
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3));
+static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
 
 pub type OperatorLogin = (&'static str, &'static str);
 pub const ALICE: OperatorLogin = ("alice", "alice's password");
@@ -320,7 +320,7 @@ async fn only_authorised_users_restore_or_purge_an_entry() {
             "remove_data_directory_on_diverged_timelines": true,
         }}))
         .local(&users());
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it counts the entries of the quarantine")).await.unwrap();
     let whole = async {
         let (node, entry) = diverge(&cluster, "retired").await?;
         look_into(&cluster, node, &entry).await?;
@@ -338,7 +338,8 @@ async fn only_authorised_users_restore_or_purge_an_entry() {
 /// space.
 #[tokio::test]
 async fn repeated_reinitializations_keep_one_old_directory() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).own("it counts the entries of the quarantine")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     for _ in 0..3 {
@@ -367,8 +368,12 @@ async fn old_entries_are_purged_if_other_members_have_their_data() {
         "remove_data_directory_on_diverged_timelines": true,
     }});
     let spec = Spec::like_patroni(3).dcs(&settings);
-    let cluster =
-        Cluster::healthy(spec.local(&json!({"matriarch": {"quarantine_retention": 40}}))).await.unwrap();
+    let cluster = Cluster::healthy(
+        spec.local(&json!({"matriarch": {"quarantine_retention": 40}}))
+            .own("it counts the entries of the quarantine"),
+    )
+    .await
+    .unwrap();
     let whole = async {
         let (node, unique) = diverge(&cluster, "retired").await?;
         let leader = cluster.roles().await?.0;

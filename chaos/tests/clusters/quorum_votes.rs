@@ -11,6 +11,8 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::THREE;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The leader dies while one standby cannot reach the store. The other standby needs its vote. The
@@ -18,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     let spec = Spec::like_patroni(3).dcs(&json!({"synchronous_mode": "quorum"}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("one member reaches the store through a relay")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (candidate, voter) = (replicas[0], replicas[1]);
     // This standby reaches the store through its own relay, which can be frozen.
@@ -64,7 +66,11 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
 #[tokio::test]
 async fn a_restarted_daemon_knows_the_timeline_of_its_standby() {
     let settings = json!({"postgresql": {"parameters": {"bgwriter_lru_maxpages": "0"}}});
-    let cluster = Cluster::healthy(Spec::generated(3).dcs(&settings)).await.unwrap();
+    let cluster = THREE
+        .lend_with(&settings)
+        .await
+        .unwrap()
+        .without_clients("only one standby may have the last commit");
     let (behind, replicas) = cluster.roles().await.unwrap();
     let (leader, ahead) = (replicas[0], replicas[1]);
     behind.sql("create table kept (id int)").await.unwrap();

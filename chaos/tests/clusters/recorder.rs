@@ -37,7 +37,9 @@ fn says(told: &[Value], member: &str, because: &str) -> bool {
 
 #[tokio::test]
 async fn a_failover_is_recorded_told_and_decided_the_same_again() {
-    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(3).own("it reads the decisions since the first start"))
+        .await
+        .unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     leader.kill();
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
@@ -107,7 +109,9 @@ async fn a_failover_is_recorded_told_and_decided_the_same_again() {
 
 #[tokio::test]
 async fn nothing_that_the_disk_does_disturbs_a_node() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("it reads the decisions since the first start"))
+        .await
+        .unwrap();
     let [torn, full, idle] = &cluster.nodes[..] else { panic!("three nodes") };
     // This disk has no free space from the start.
     std::fs::create_dir(decisions(full)).unwrap();

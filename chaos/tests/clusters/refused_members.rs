@@ -159,7 +159,7 @@ async fn the_identity_of_another_member_is_refused() {
 /// The directory belongs to a member of another store (F93).
 #[tokio::test]
 async fn a_member_of_another_store_is_refused() {
-    let stranger = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let stranger = Cluster::healthy(Spec::generated(1).own("it tests a first start")).await.unwrap();
     stranger.nodes[0].stop(TIMEOUT).await.unwrap();
     let foreign = stranger.nodes[0].dir.join("raft");
     let damage = async |_: &Cluster, node: &ClusterNode| {
@@ -176,7 +176,7 @@ async fn a_member_of_another_store_is_refused() {
 /// Without password and certificates the store may listen only on loopback addresses.
 #[tokio::test]
 async fn an_open_store_listens_on_loopback_only() {
-    let cluster = Cluster::in_slot(Spec::generated(1)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(1).own("it tests a first start")).await.unwrap();
     let node = &cluster.nodes[0];
     let port = store_address(0, cluster.net()).rsplit_once(':').unwrap().1.to_owned();
     node.edit(
@@ -278,7 +278,7 @@ fn place(node: &ClusterNode, name: &str, text: &str) -> PathBuf {
 /// with a certificate of another authority is refused and logs the reason.
 #[tokio::test]
 async fn members_verify_each_others_certificates() {
-    let cluster = Cluster::in_slot(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::generated(3).own("it tests a first start")).await.unwrap();
     let authority = MemberCa::new();
     for (index, node) in (0u8..).zip(&cluster.nodes) {
         let address = store_address(index, cluster.net());

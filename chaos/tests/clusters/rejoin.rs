@@ -22,7 +22,9 @@ async fn postmaster_start(node: &ClusterNode) -> anyhow::Result<String> {
 /// it can lead, and the quarantine has all of its own WAL.
 #[tokio::test]
 async fn a_replica_that_was_promoted_by_hand_can_lead_after_its_rewind() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(2).own("it searches the whole log and the quarantine"))
+        .await
+        .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     done(&cluster, &["pause", "--wait"]).await;
@@ -164,7 +166,8 @@ fn tear(node: &ClusterNode, from: &str) -> anyhow::Result<()> {
 /// single node would have no embedded store.
 #[tokio::test]
 async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
-    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(3).own("it searches the whole log of Postgres")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table torn (id int); insert into torn values (1)").await.unwrap();
     leader.checkpoint().await.unwrap();

@@ -24,7 +24,9 @@ async fn start(spec: Spec) -> Cluster {
     let settings = json!({
         "ttl": 60, "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true, "failure_timeout": FAILURE_TIMEOUT.as_secs(),
     });
-    Cluster::healthy(spec.with_remote_fencing().dcs(&settings)).await.unwrap()
+    Cluster::healthy(spec.with_remote_fencing().dcs(&settings).own("remote fencing is in its files"))
+        .await
+        .unwrap()
 }
 
 /// Returns the epoch and the revision of the leader key.

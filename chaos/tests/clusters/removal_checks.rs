@@ -6,10 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, holds_for, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::THREE;
 use crate::approvals::{ALICE, BOB, agree, call, users, waiting};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -98,7 +99,10 @@ async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
 /// If a single proof is missing, the request is refused and no file is moved.
 #[tokio::test]
 async fn no_directory_moves_if_one_check_fails() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(2).own("it locks a role out, and watches an empty quarantine"))
+            .await
+            .unwrap();
     cluster.explain(each_proof(&cluster).await).unwrap();
 }
 
@@ -145,7 +149,7 @@ async fn waits_for_the_cluster_lock(cluster: &Cluster) -> anyhow::Result<()> {
 /// old directory in place.
 #[tokio::test]
 async fn one_member_at_a_time_acts_on_a_data_directory() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     cluster.explain(waits_for_the_cluster_lock(&cluster).await).unwrap();
 }
 
@@ -202,11 +206,10 @@ async fn broken_promise(cluster: &Cluster) -> anyhow::Result<()> {
         told.await?;
     }
     // Neither pg_rewind nor a clone may run, although the settings allow both.
-    let stays = until(Duration::from_secs(15), "one of them serves", async || {
-        let serves = leader.sql("select 1").await.is_ok() || standby.sql("select 1").await.is_ok();
-        Ok(serves.then_some(()))
-    });
-    anyhow::ensure!(stays.await.is_err(), "it came back without anybody's consent");
+
+    let span = Duration::from_secs(15);
+    holds_for(span, "both stay down", async || Ok(leader.postmaster().or(standby.postmaster()).is_none()))
+        .await?;
     anyhow::ensure!([inode(leader)?, inode(standby)?] == before, "a directory was moved");
     for node in [leader, standby] {
         // The message appears as an error and as a reason for each way to rejoin, but not again
@@ -254,8 +257,7 @@ async fn agreed_loss(cluster: &Cluster, node: &ClusterNode, leader: &ClusterNode
     anyhow::ensure!(told["lose"]["by"] == json!(["alice", "bob"]), "{told}");
     anyhow::ensure!(told["unprotected"].is_null(), "{told}");
     // The node tries to rejoin every few seconds, and is still refused.
-    let gone = until(Duration::from_secs(15), "its end", async || Ok((inode(node)? != old).then_some(())));
-    anyhow::ensure!(gone.await.is_err(), "it went without a request for this node");
+    holds_for(Duration::from_secs(15), "the old directory stays", async || Ok(inode(node)? == old)).await?;
     let goes = until(TIMEOUT, "a new copy that was asked for", async || {
         Ok((node.send("POST", "/reinitialize", &json!({})).await?.status == 200).then_some(()))
     });
@@ -289,6 +291,10 @@ async fn a_directory_with_possibly_acknowledged_commits_stays() {
         },
     });
     // Use etcd, because two of the three nodes die.
-    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&settings).local(&users())).await.unwrap();
+    let cluster = Cluster::healthy(
+        Spec::like_patroni(3).dcs(&settings).local(&users()).own("it loses confirmed commits on purpose"),
+    )
+    .await
+    .unwrap();
     cluster.explain(broken_promise(&cluster).await).unwrap();
 }

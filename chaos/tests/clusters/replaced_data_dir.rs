@@ -7,6 +7,7 @@ use std::time::Duration;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::THREE;
 use crate::custom_methods::as_operator;
 use crate::quarantine::{entries, free, reinitialize, users};
 
@@ -86,7 +87,8 @@ async fn dies_at(cluster: &Cluster, step: &str, exchanged: bool) -> anyhow::Resu
 /// any step, it finds exactly one of the two, uses it and streams (P234).
 #[tokio::test]
 async fn a_reclone_killed_at_any_step_leaves_the_old_or_the_new_directory() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).own("it counts the entries of the quarantine")).await.unwrap();
     cluster.roles().await.unwrap().0.sql("create table kept (step text)").await.unwrap();
     for (step, exchanged) in STEPS {
         let outcome = dies_at(&cluster, step, exchanged).await;
@@ -167,7 +169,10 @@ async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Res
 /// either complete in its place, or its deletion continues until it is gone.
 #[tokio::test]
 async fn a_killed_restore_or_purge_is_completed() {
-    let cluster = Cluster::healthy(Spec::generated(2).local(&users())).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).local(&users()).own("it counts the entries of the quarantine"))
+            .await
+            .unwrap();
     for (step, restored) in
         [("restore-journal", false), ("exchanged", true), ("aside", true), ("marked", true)]
     {
@@ -190,7 +195,11 @@ async fn a_killed_restore_or_purge_is_completed() {
 /// The same with `pg_wal` outside the data directory. The exchange then needs several moves.
 #[tokio::test]
 async fn a_directory_with_external_wal_is_restored_completely() {
-    let cluster = Cluster::in_slot(Spec::generated(2).with_real_initdb().local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::generated(2).with_real_initdb().local(&users()).own("initdb puts its WAL elsewhere"),
+    )
+    .await
+    .unwrap();
     let log = |node: &ClusterNode| node.dir.join("log-elsewhere");
     for node in &cluster.nodes {
         let options = json!([{"waldir": log(node)}]);
@@ -227,7 +236,8 @@ async fn a_directory_with_external_wal_is_restored_completely() {
 /// the same inode.
 #[tokio::test]
 async fn the_old_directory_stays_until_the_copy_is_verified() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(2).own("it counts the entries of the quarantine")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let old = inode(&replica.data()).unwrap();
@@ -257,7 +267,9 @@ async fn the_old_directory_stays_until_the_copy_is_verified() {
 async fn a_slow_archive_does_not_prevent_the_exchange() {
     let command = "test %f != 00000009.history || { sleep 32; false; }";
     let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-    let cluster = Cluster::healthy(Spec::generated(2).dcs(&settings)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).dcs(&settings).own("it adds a false history file"))
+        .await
+        .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let wal = replicas[0].data().join("pg_wal");
     as_operator(&format!(
@@ -277,7 +289,7 @@ async fn a_slow_archive_does_not_prevent_the_exchange() {
 /// The new one may come from an old backup.
 #[tokio::test]
 async fn a_copy_that_is_made_after_the_move_must_catch_up_too() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let (mark, copy) = (replica.dir.join("data.rewind"), replica.dir.join("mark"));

@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::http;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StandingCluster, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static LIKE_PATRONI: SharedCluster =
-    SharedCluster::new(|| Spec::like_patroni(3).local(&json!({"tags": {"rack": "b7"}})));
-static CLUSTER: SharedCluster =
-    SharedCluster::new(|| Spec::generated(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
+static LIKE_PATRONI: StandingCluster =
+    StandingCluster::new(|| Spec::like_patroni(3).local(&json!({"tags": {"rack": "b7"}})));
+static CLUSTER: StandingCluster =
+    StandingCluster::new(|| Spec::generated(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
 
 /// Every health check returns the status codes of Patroni, on the leader and on a replica (P049 to
 /// P053, P055 to P057, P059, P061, P062 to P066).

@@ -15,7 +15,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test]
 async fn the_log_says_whether_rest_is_open() {
     let open = json!({"restapi": {"authentication": Value::Null}, "matriarch": {"rest_without_login": true}});
-    let cluster = Cluster::healthy(Spec::generated(1).local(&open)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(1).local(&open).own("its files have no login for REST"))
+        .await
+        .unwrap();
     let node = &cluster.nodes[0];
     let said = async |text: &str| {
         let found = until(TIMEOUT, text, async || Ok(node.log().contains(text).then_some(()))).await;
@@ -31,7 +33,10 @@ async fn the_log_says_whether_rest_is_open() {
 #[tokio::test]
 async fn other_hosts_change_nothing_where_no_login_is_configured() {
     let open = json!({"restapi": {"authentication": Value::Null}});
-    let cluster = Cluster::healthy(Spec::like_patroni(2).local(&open)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(2).local(&open).own("its files have no login for REST"))
+            .await
+            .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
 
     let command = json!({"postgresql": {"parameters": {"archive_command": "true"}}});

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
-use matriarch_chaos::{Cluster, ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
 use matriarch_dcs::Moment;
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use crate::fake_programs::{dismiss, stand_in};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Copies are slow, so that the tests can send requests while one runs.
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
+static CLUSTER: StandingCluster = StandingCluster::new(|| {
     Spec::generated(3).local(&json!({"postgresql": {"basebackup": [{"max-rate": "4M"}]}}))
 });
 

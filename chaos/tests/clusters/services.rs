@@ -8,6 +8,7 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::ONE;
 use crate::backups::{TIMEOUT, ctl, done};
 
 /// All services outside Kubernetes, each with the name that people see.
@@ -50,7 +51,11 @@ async fn list(cluster: &Cluster) -> String {
 
 #[tokio::test]
 async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
-    let cluster = &Cluster::in_slot(Spec::generated(3).with_pool()).await.unwrap();
+    let cluster = &Cluster::in_slot(
+        Spec::generated(3).with_pool().own("its members start with a switch that makes services panic"),
+    )
+    .await
+    .unwrap();
     for node in &cluster.nodes {
         let faults = ("MATRIARCH_TEST_SERVICE_FAULTS".to_owned(), node.dir.display().to_string());
         node.start_with(&[node.file().display().to_string()], &[faults]).unwrap();
@@ -105,7 +110,7 @@ async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
 
 #[tokio::test]
 async fn no_service_delays_a_smart_shutdown_in_a_pause() {
-    let cluster = &Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = &ONE.lend().await.unwrap().without_clients("a smart shutdown waits for clients");
     let node = &cluster.nodes[0];
     done(cluster, &["pause", "--wait"]).await;
     process::signal(node.postmaster().unwrap(), Signal::TERM);

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::Duration;
 
-use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::hosts::netns;
 use matriarch_chaos::cluster::shared_memory::saved_deadline;
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::cluster::user::RunAs;
@@ -14,30 +14,50 @@ use matriarch_chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
 };
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, StandingCluster, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::requirements::require;
+use crate::{IN_NAMESPACES, LIKE_PATRONI, THREE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts three nodes. In a synchronous mode, waits until a standby may lead.
 pub async fn start(spec: Spec, mode: &str) -> FaultedCluster {
     let cluster = Cluster::healthy(spec.dcs(&json!({"synchronous_mode": mode}))).await.unwrap();
-    let ready = until(TIMEOUT, "a standby in the sync record", async || {
-        let record = cluster.store.get(&cluster.key("sync")).await?;
-        Ok((mode == "off" || record.is_some_and(|it| it.value.contains("\"sync_standby\":\"n")))
-            .then_some(()))
-    });
-    cluster.explain(ready.await).unwrap();
+    wait_for_candidate(&cluster, mode).await;
     FaultedCluster::new(cluster)
 }
 
-async fn in_namespaces() -> Spec {
+/// The same with a standing cluster, and more settings.
+async fn lend(kind: &'static StandingCluster, mode: &str, mut settings: Value) -> BorrowedCluster {
+    settings["synchronous_mode"] = json!(mode);
+    let cluster = kind.lend_with(&settings).await.unwrap();
+    wait_for_candidate(&cluster, mode).await;
+    cluster
+}
+
+async fn wait_for_candidate(cluster: &Cluster, mode: &str) {
+    let ready = until(TIMEOUT, "a standby in the sync record", async || {
+        let record = cluster.store.get(&cluster.key("sync")).await?;
+        let states =
+            cluster.roles().await?.0.sql("select sync_state from pg_stat_replication").await?.concat();
+        let has_standby = record.is_some_and(|it| it.value.contains("\"sync_standby\":\"n"));
+        let is_ready = match mode {
+            "off" => states.iter().all(|state| state == "async"),
+            "on" => has_standby && states.iter().any(|state| state == "sync"),
+            _ => has_standby,
+        };
+        Ok(is_ready.then_some(()))
+    });
+    cluster.explain(ready.await).unwrap();
+}
+
+async fn in_namespaces() -> &'static StandingCluster {
     require("namespaces", netns::works().await);
-    Spec::generated(3).with_hosts(HostKind::Namespaces)
+    &IN_NAMESPACES
 }
 
 async fn hit_leader(faulted: &FaultedCluster, fault: Fault) -> FaultRepair {
@@ -63,17 +83,10 @@ async fn write_unsent_wal(faulted: &FaultedCluster, leader: &ClusterNode) -> Fau
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
-    let faulted = start(
-        in_namespaces()
-            .await
-            .asynchronous("no standby may have the rows")
-            .dcs(&json!({"primary_start_timeout": 0})),
-        "off",
-    )
-    .await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(in_namespaces().await, "off", json!({"primary_start_timeout": 0, "ttl": 10})).await;
+    let faulted = cluster.faulted();
     let (leader, standbys) = cluster.roles().await.unwrap();
-    let cut = write_unsent_wal(&faulted, leader).await;
+    let cut = write_unsent_wal(faulted, leader).await;
     // New WAL receivers hang while they connect.
     let receiver = "pg_stat_activity where backend_type = 'walreceiver'";
     for standby in &standbys {
@@ -88,29 +101,26 @@ async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
     leader.kill_postmaster();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "40000", "{}", cluster.report());
-    fault::undo(&faulted, cut).await.unwrap();
+    fault::undo(faulted, cut).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
+    assert!(!leader.log().contains("running pg_rewind"), "{}", leader.log());
 }
 
 #[tokio::test]
-#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_damaged_last_wal_is_not_used() {
     fails_over_without_last_wal(|segment| segment.write_all_at(&[0x55; 64], 5_000_000)).await;
 }
 
 #[tokio::test]
-#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_last_wal_that_is_cut_off_is_not_used() {
     fails_over_without_last_wal(|segment| segment.set_len(5_000_000)).await;
 }
 
 #[tokio::test]
-#[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_last_wal_of_another_timeline_is_not_used() {
     // `xlp_tli` is at byte 4 of each page.
     let relabel = |segment: File| {
-        (0..2048).try_for_each(|page| segment.write_all_at(&7_u32.to_ne_bytes(), page * 8192 + 4))
+        (0..2048).try_for_each(|page| segment.write_all_at(&7000_u32.to_ne_bytes(), page * 8192 + 4))
     };
     fails_over_without_last_wal(relabel).await;
 }
@@ -118,8 +128,8 @@ async fn a_last_wal_of_another_timeline_is_not_used() {
 /// Changes a segment that no standby has, and kills the postmaster.
 async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
     let settings = json!({"primary_start_timeout": 0, "synchronous_mode_strict": true});
-    let faulted = start(in_namespaces().await.dcs(&settings), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster =
+        &lend(&THREE, "quorum", settings).await.without_clients("the test decides which WAL there is");
     let leader = cluster.roles().await.unwrap().0;
     leader.sql("create table confirmed as select 1").await.unwrap();
     let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn() + 16777216)").await.unwrap();
@@ -131,12 +141,12 @@ async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
     file.and_then(change).unwrap();
     leader.kill_postmaster();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
-    assert!(leader.whole_log().contains("its last WAL is not used (it is damaged"), "{}", leader.log());
+    assert!(leader.log().contains("its last WAL is not used (it is damaged"), "{}", leader.log());
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1");
     // An armed fencer would kill the recovery or the rewind at the old deadline.
     let is_disarmed = async || Ok((!saved_deadline(&leader.data()).exists()).then_some(()));
     cluster.explain(until(TIMEOUT, "a disarmed fencer", is_disarmed).await).unwrap();
-    assert!(!leader.whole_log().contains("the fencer killed"), "{}", leader.log());
+    assert!(!leader.log().contains("the fencer killed"), "{}", leader.log());
 }
 
 /// Stops the server processes of this type with a signal.
@@ -154,15 +164,18 @@ async fn switch_over_without_checkpoint<'a>(cluster: &'a Cluster, old: &ClusterN
     let streaming = "select count(*) from pg_stat_replication where replay_lsn = pg_current_wal_flush_lsn()";
     let both_stream = async || Ok((next.cell(streaming).await? == "2").then_some(()));
     cluster.explain(until(TIMEOUT, "both standbys", both_stream).await).unwrap();
-    assert_eq!(next.cell("select timeline_id from pg_control_checkpoint()").await.unwrap(), "1");
+    let recorded: u32 =
+        next.cell("select timeline_id from pg_control_checkpoint()").await.unwrap().parse().unwrap();
+    assert!(recorded < next.timeline().await.unwrap());
     next
 }
 
 /// On a busy server, the first checkpoint after a promotion takes minutes.
 #[tokio::test]
 async fn the_last_wal_is_sent_before_the_first_checkpoint_of_a_new_leader() {
-    let faulted = start(Spec::like_patroni(3).dcs(&json!({"primary_start_timeout": 0})), "off").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(&LIKE_PATRONI, "off", json!({"primary_start_timeout": 0}))
+        .await
+        .without_clients("the test decides which WAL there is");
     let leader = switch_over_without_checkpoint(cluster, cluster.roles().await.unwrap().0).await;
     suspend(leader, "walsender").await;
     leader.sql("create table unsent as select generate_series(1, 1000)").await.unwrap();
@@ -170,7 +183,7 @@ async fn the_last_wal_is_sent_before_the_first_checkpoint_of_a_new_leader() {
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "1000", "{}", cluster.report());
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
+    assert!(!leader.log().contains("running pg_rewind"), "{}", leader.log());
 }
 
 /// Confirms 1,000 rows in the table `t`. Returns a function that damages their WAL on a server.
@@ -188,8 +201,7 @@ async fn write_rows_to_damage(leader: &ClusterNode) -> impl Fn(&ClusterNode) + u
 /// Both standbys have received the same position, but the promotion of one would end at the damage.
 #[tokio::test]
 async fn a_standby_with_damaged_wal_votes_but_does_not_lead() {
-    let faulted = start(Spec::generated(3), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster = &THREE.lend().await.unwrap().without_clients("the test decides which WAL there is");
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (damaged, intact) = (standbys[0], standbys[1]);
     damaged.edit(&json!({"tags": {"failover_priority": 2}})).unwrap();
@@ -234,7 +246,13 @@ fn preallocate_segments(node: &ClusterNode) {
 #[tokio::test]
 async fn a_leader_that_stops_does_not_wait_for_a_stalled_stream() {
     let patient = json!({"postgresql": {"pg_ctl_timeout": 600, "parameters": {"wal_sender_timeout": 0}}});
-    let faulted = start(Spec::like_patroni(2).local(&patient), "off").await;
+    let faulted = start(
+        Spec::like_patroni(2)
+            .local(&patient)
+            .own("the only standby must stall, with long timeouts in its file"),
+        "off",
+    )
+    .await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     suspend(standbys[0], "walreceiver").await;
@@ -248,7 +266,13 @@ async fn a_leader_that_stops_does_not_wait_for_a_stalled_stream() {
 #[tokio::test]
 async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
     for is_clean in [true, false] {
-        let faulted = start(Spec::like_patroni(2).dcs(&json!({"ttl": 30})), "off").await;
+        let faulted = start(
+            Spec::like_patroni(2)
+                .dcs(&json!({"ttl": 30}))
+                .own("it locks the replication role out, and adds files to pg_wal"),
+            "off",
+        )
+        .await;
         let cluster = &faulted.cluster;
         let (leader, standbys) = cluster.roles().await.unwrap();
         let role = leader.cell("select usename from pg_stat_replication").await.unwrap();
@@ -279,7 +303,7 @@ async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
 #[tokio::test]
 async fn a_leader_does_not_restart_on_damaged_wal() {
     for (segments_after_damage, is_promoted) in [(0, false), (3, false), (1, true)] {
-        let faulted = start(Spec::generated(3), "quorum").await;
+        let faulted = start(Spec::generated(3).own("its WAL stays damaged"), "quorum").await;
         let cluster = &faulted.cluster;
         let mut leader = cluster.roles().await.unwrap().0;
         let damage = write_rows_to_damage(leader).await;
@@ -323,7 +347,7 @@ async fn is_replaced(faulted: &FaultedCluster, fault: Fault, why: &str) {
     fault::undo(faulted, repair).await.unwrap();
     cluster.explain(next).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(leader.whole_log().contains(why), "{}", leader.log());
+    assert!(leader.log().contains(why), "{}", leader.log());
     cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
 }
 
@@ -331,7 +355,11 @@ async fn is_replaced(faulted: &FaultedCluster, fault: Fault, why: &str) {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     require("volumes", disk::works());
-    let faulted = start(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) }, "quorum").await;
+    let faulted = start(
+        Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) }.own("it has volumes"),
+        "quorum",
+    )
+    .await;
     is_replaced(&faulted, Fault::DiskStalls, "the disk does not answer, so no commit returns").await;
 
     // Postgres has no wait event for the creation of a file, and no other client writes.
@@ -353,7 +381,7 @@ async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
     require("volumes", disk::works());
     let library = json!({"postgresql": {"parameters": {"shared_preload_libraries": "pg_stat_statements"}}});
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::like_patroni(3) };
-    let faulted = start(spec.dcs(&library), "quorum").await;
+    let faulted = start(spec.dcs(&library).own("it has volumes, and preloads a library"), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (hung, healthy) = (standbys[0], standbys[1]);
@@ -388,9 +416,9 @@ async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_whose_port_is_blocked_is_replaced() {
-    let faulted = start(in_namespaces().await, "quorum").await;
+    let cluster = in_namespaces().await.lend().await.unwrap();
     is_replaced(
-        &faulted,
+        cluster.faulted(),
         Fault::Partition(Partition::PostgresPort),
         "no standby can reach the Postgres port",
     )
@@ -400,8 +428,7 @@ async fn a_leader_whose_port_is_blocked_is_replaced() {
 /// Its timeline is in no history of the cluster, like that of a server that was promoted by hand.
 #[tokio::test]
 async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
-    let faulted = start(Spec::generated(3).dcs(&json!({"synchronous_mode_strict": true})), "quorum").await;
-    let cluster = &faulted.cluster;
+    let cluster = &THREE.lend().await.unwrap();
     let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
     let next = standbys[0];
@@ -416,7 +443,7 @@ async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
     cluster.explain(cluster.wait_leader(&[&next.name], TIMEOUT).await).unwrap();
     next.start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(next.whole_log().contains("running pg_rewind"), "{}", next.log());
+    assert!(next.log().contains("running pg_rewind"), "{}", next.log());
     cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
 }
 
@@ -450,7 +477,7 @@ async fn freeze_directory(cluster: &Cluster, node: &ClusterNode, directory: &str
 #[tokio::test]
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
-    let faulted = start(Spec::generated(3), "quorum").await;
+    let faulted = start(Spec::generated(3).own("pg_wal moves to a volume"), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let (hung, healthy) = (standbys[0], standbys[1]);
@@ -470,7 +497,8 @@ async fn a_standby_whose_wal_volume_hangs_holds_up_no_failover() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
     let in_place = json!({"postgresql": {"parameters": {"allow_in_place_tablespaces": "on"}}});
-    let faulted = start(Spec::generated(3).dcs(&in_place), "quorum").await;
+    let faulted =
+        start(Spec::generated(3).dcs(&in_place).own("a tablespace moves to a volume"), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let hung = standbys[0];
@@ -493,7 +521,8 @@ async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_whose_tablespace_hangs_is_replaced() {
     let in_place = json!({"postgresql": {"parameters": {"allow_in_place_tablespaces": "on"}}});
-    let faulted = start(Spec::generated(3).dcs(&in_place), "quorum").await;
+    let faulted =
+        start(Spec::generated(3).dcs(&in_place).own("a tablespace moves to a volume"), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let hung = standbys[0];
@@ -513,7 +542,9 @@ async fn a_leader_whose_tablespace_hangs_is_replaced() {
 #[tokio::test]
 async fn a_leader_whose_log_hangs_is_replaced() {
     let collector = json!({"postgresql": {"parameters": {"logging_collector": "on"}}});
-    let faulted = start(Spec::generated(3).dcs(&collector), "quorum").await;
+    let faulted =
+        start(Spec::generated(3).dcs(&collector).own("the logging collector needs a restart"), "quorum")
+            .await;
     let cluster = &faulted.cluster;
     let leader = cluster.roles().await.unwrap().0;
     let children = format!("/proc/{0}/task/{0}/children", leader.postmaster().unwrap());
@@ -546,7 +577,7 @@ async fn replaces(cluster: &Cluster, leader: &ClusterNode, statement: &str) -> a
 #[tokio::test]
 async fn a_stuck_pg_receivewal_holds_up_no_switchover() {
     let spec = Spec::generated(3).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
-    let faulted = start(spec, "quorum").await;
+    let faulted = start(spec.own("its files have a long timeout"), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let received = tempfile::tempdir().unwrap();
@@ -575,8 +606,7 @@ async fn a_stuck_pg_receivewal_holds_up_no_switchover() {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_standby_that_receives_only_small_packets_is_replaced() {
-    let faulted = start(in_namespaces().await, "on").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(in_namespaces().await, "on", json!({})).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let synchronous = "select application_name from pg_stat_replication where sync_state = 'sync'";
     let name = leader.cell(synchronous).await.unwrap();
@@ -597,8 +627,7 @@ async fn a_standby_that_receives_only_small_packets_is_replaced() {
 
 #[tokio::test]
 async fn a_standby_that_confirms_nothing_is_replaced() {
-    let faulted = start(Spec::generated(3), "on").await;
-    let cluster = &faulted.cluster;
+    let cluster = &lend(&THREE, "on", json!({})).await;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let synchronous = "select application_name from pg_stat_replication where sync_state = 'sync'";
     let name = leader.cell(synchronous).await.unwrap();
@@ -618,7 +647,7 @@ async fn a_restart_or_switchover_does_not_wait_for_the_archive_and_no_segment_is
     let archive = "while [ -e ../../hang ]; do sleep 0.1; done; cp %p ../%f";
     let parameters =
         json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
-    let faulted = start(Spec::generated(3).dcs(&parameters), "quorum").await;
+    let faulted = start(Spec::generated(3).dcs(&parameters).own("it has an archive"), "quorum").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     std::fs::write(cluster.dir().join("hang"), "").unwrap();
@@ -645,7 +674,7 @@ async fn a_restart_or_switchover_does_not_wait_for_the_archive_and_no_segment_is
 async fn a_switchover_that_is_stuck_is_abandoned() {
     let patient = json!({"postgresql": {"parameters": {"wal_sender_timeout": "10min"}}});
     let spec = Spec::like_patroni(3).dcs(&patient).local(&json!({"postgresql": {"pg_ctl_timeout": 600}}));
-    let faulted = start(spec, "off").await;
+    let faulted = start(spec.own("its files have a long timeout"), "off").await;
     let cluster = &faulted.cluster;
     let (leader, standbys) = cluster.roles().await.unwrap();
     let request = json!({"leader": leader.name, "candidate": standbys[0].name});
@@ -669,7 +698,13 @@ async fn a_switchover_that_is_stuck_is_abandoned() {
 
 #[tokio::test]
 async fn a_leader_from_a_snapshot_does_not_lead() {
-    let faulted = start(Spec::generated(3).on_etcd("the old leader starts alone"), "quorum").await;
+    let faulted = start(
+        Spec::generated(3)
+            .on_etcd("the old leader starts alone")
+            .own("the disk of the leader goes back in time"),
+        "quorum",
+    )
+    .await;
     let cluster = &faulted.cluster;
     let leader = cluster.roles().await.unwrap().0;
     let (data, snapshot) = (leader.data(), leader.dir.join("snapshot"));

@@ -3,21 +3,24 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::cluster::hosts::{HostKind, netns};
+use matriarch_chaos::cluster::hosts::netns;
 use matriarch_chaos::cluster::pgbouncer::{self, PgBouncer};
+use matriarch_chaos::cluster::spec::merge;
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::fault::{
     self, Fault, FaultRepair, FaultTarget, FaultedCluster, InjectedFault, Partition, ScheduledFault,
     partition,
 };
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, StandingCluster, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::pgbouncer::{configure, wait_for_server};
 use crate::requirements::require;
+use crate::ttl_change::change_ttl;
+use crate::{IN_NAMESPACES, LIKE_PATRONI, THREE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -26,13 +29,17 @@ fn settings() -> Value {
     json!({"synchronous_mode": "quorum", "ttl": 30, "loop_wait": 10, "retry_timeout": 10})
 }
 
-/// Starts three nodes and waits until both standbys can confirm commits.
-async fn start(spec: Spec) -> anyhow::Result<Cluster> {
-    start_with(spec.dcs(&settings())).await
+/// Borrows three nodes and waits until both standbys can confirm commits.
+async fn start(kind: &'static StandingCluster) -> anyhow::Result<BorrowedCluster> {
+    start_with(kind, &json!({})).await
 }
 
-async fn start_with(spec: Spec) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::healthy(spec).await?;
+/// The same with other times.
+async fn start_with(kind: &'static StandingCluster, times: &Value) -> anyhow::Result<BorrowedCluster> {
+    let mut settings = settings();
+    merge(&mut settings, times);
+    let cluster = kind.lend_with(&settings).await?;
+    change_ttl(&cluster, cluster.ttl().as_secs()).await?;
     let ready = until(TIMEOUT, "both standbys in the record", async || {
         let record = cluster.store.get(&cluster.key("sync")).await?;
         Ok(record.filter(|record| record.value.contains("\"quorum\":1")))
@@ -41,8 +48,8 @@ async fn start_with(spec: Spec) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-async fn loses_its_leader(spec: Spec) {
-    let cluster = start(spec).await.unwrap();
+async fn loses_its_leader(kind: &'static StandingCluster) {
+    let cluster = start(kind).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let killed = Moment::now();
@@ -62,18 +69,18 @@ async fn loses_its_leader(spec: Spec) {
 
 #[tokio::test]
 async fn writes_are_back_long_before_the_lease_of_a_dead_host_ends() {
-    loses_its_leader(Spec::like_patroni(3)).await;
+    loses_its_leader(&LIKE_PATRONI).await;
 }
 
 #[tokio::test]
 async fn the_embedded_store_replaces_a_leader_too() {
-    loses_its_leader(Spec::generated(3)).await;
+    loses_its_leader(&THREE).await;
 }
 
 /// The kernel of the host still accepts connections, so the leader is only slow.
 #[tokio::test]
 async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
-    let cluster = start(Spec::like_patroni(3)).await.unwrap();
+    let cluster = start(&LIKE_PATRONI).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     let before = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
@@ -96,7 +103,8 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
 /// its lease ends, because they could replace it.
 #[tokio::test]
 async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
-    let cluster = start(Spec::like_patroni(3)).await.unwrap();
+    let mut cluster = start(&LIKE_PATRONI).await.unwrap();
+    cluster.discard_after_test();
     let leader = cluster.roles().await.unwrap().0;
     cluster.store.freeze().unwrap();
     leader.sql("alter system set synchronous_standby_names = ''").await.unwrap();
@@ -129,7 +137,10 @@ async fn answers(cluster: &Cluster, leader: &ClusterNode, code: u16) {
 #[tokio::test]
 async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renewal_fails() {
     let long = json!({"ttl": 600, "retry_timeout": 200});
-    let cluster = start_with(Spec::like_patroni(3).dcs(&settings()).dcs(&long)).await.unwrap();
+    let cluster = start_with(&LIKE_PATRONI, &long)
+        .await
+        .unwrap()
+        .without_clients("the lost standbys alone change nothing");
     let (leader, standbys) = cluster.roles().await.unwrap();
     let postmaster = leader.postmaster();
     cluster.store.freeze().unwrap();
@@ -145,11 +156,10 @@ async fn a_leader_that_reaches_no_member_and_no_store_answers_503_before_a_renew
     assert_eq!(leader.postmaster(), postmaster, "Postgres was not restarted");
 }
 
-/// Starts a cluster whose network can be cut.
-async fn start_in_namespaces() -> FaultedCluster {
+/// Borrows a cluster whose network can be cut.
+async fn start_in_namespaces() -> BorrowedCluster {
     require("namespaces", netns::works().await);
-    let spec = Spec::like_patroni(3).with_hosts(HostKind::Namespaces);
-    FaultedCluster::new(start(spec).await.unwrap())
+    start(&IN_NAMESPACES).await.unwrap()
 }
 
 /// Cuts the leader off from the members and the store, but not from clients. Returns the number of the cut.
@@ -177,8 +187,8 @@ async fn replace_leader(faulted: &FaultedCluster) -> (&ClusterNode, &ClusterNode
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirmed_row() {
-    let faulted = start_in_namespaces().await;
-    let cluster = &faulted.cluster;
+    let cluster = &start_in_namespaces().await;
+    let faulted = cluster.faulted();
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql("create table orders (id int)").await.unwrap();
     let postmaster = leader.postmaster();
@@ -189,7 +199,7 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirme
     writer.rows("begin; insert into orders values (1)", TIMEOUT).await.unwrap();
     reader.rows("set matriarch.read_lease = off", TIMEOUT).await.unwrap();
     standbys.iter().for_each(|standby| standby.signal(Signal::STOP));
-    let cut = cut_off_leader(&faulted).await;
+    let cut = cut_off_leader(faulted).await;
 
     writer.rows("commit", TIMEOUT).await.unwrap_err();
     until(TIMEOUT, "a refused connection", async || Ok(open().await.err())).await.unwrap();
@@ -208,13 +218,13 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_shows_no_unconfirme
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
-    let faulted = start_in_namespaces().await;
-    let cluster = &faulted.cluster;
+    let cluster = &start_in_namespaces().await;
+    let faulted = cluster.faulted();
     let leader = cluster.roles().await.unwrap().0;
     leader.sql("create table account as select 100 balance").await.unwrap();
     let reader = SqlSession::open(leader.postgres, TIMEOUT).await.unwrap();
     assert_eq!(reader.rows("select balance from account", TIMEOUT).await.unwrap(), [["100"]]);
-    let (old, next, cut) = replace_leader(&faulted).await;
+    let (old, next, cut) = replace_leader(faulted).await;
     cluster.explain(next.sql("update account set balance = 0").await).unwrap();
     let refusal = format!("{:#}", reader.rows("select balance from account", TIMEOUT).await.unwrap_err());
     assert!(refusal.contains("is cut off from its cluster"), "{refusal}");
@@ -244,11 +254,11 @@ async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_replaced_leader_does_not_give_pgbouncer_its_address() {
-    let faulted = start_in_namespaces().await;
-    let cluster = &faulted.cluster;
+    let cluster = &start_in_namespaces().await;
+    let faulted = cluster.faulted();
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
     configure(cluster, &[pgbouncer::section(cluster, &[bouncer.address])], &[&bouncer]).await;
-    let (old, next, _) = replace_leader(&faulted).await;
+    let (old, next, _) = replace_leader(faulted).await;
     let told = |node: &ClusterNode| node.log().matches("routes its clients to").count();
     let before = told(old);
     drop(bouncer);

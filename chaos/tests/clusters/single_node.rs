@@ -9,13 +9,16 @@ use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::ONE;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// In strict mode a commit waits for a standby, but none can join until `post_bootstrap` has ended (F25).
 #[tokio::test]
 async fn post_bootstrap_does_not_wait_for_a_standby_in_strict_mode() {
     let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
-    let cluster = Cluster::in_slot(Spec::like_patroni(2).dcs(&strict)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(2).dcs(&strict).own("it tests the bootstrap")).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     let psql = cluster.tools.postgres.join("psql");
     let command = format!("{} -c 'create table seed as select 7 as n'", psql.display());
@@ -32,7 +35,7 @@ async fn post_bootstrap_does_not_wait_for_a_standby_in_strict_mode() {
 #[tokio::test]
 async fn the_operators_command_runs_once_and_the_socket_is_used() {
     let spec = Spec::generated(1);
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("it tests the bootstrap")).await.unwrap();
     let node = &cluster.nodes[0];
     let psql = cluster.tools.postgres.join("psql");
     let (script, out) = (node.dir.join("after.sh"), node.dir.join("after.txt"));
@@ -82,7 +85,7 @@ async fn the_operators_command_runs_once_and_the_socket_is_used() {
 /// deleted (200, then 404), and runs at its time (P098).
 #[tokio::test]
 async fn a_scheduled_restart_waits_for_its_time() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = &cluster.nodes[0];
     let started = async || node.cell("select pg_postmaster_start_time()").await;
     let at = async |seconds: u32| {
@@ -122,7 +125,7 @@ async fn a_scheduled_restart_waits_for_its_time() {
 
 #[tokio::test]
 async fn a_smart_shutdown_does_not_wait_for_idle_clients() {
-    let cluster = Cluster::healthy(Spec::generated(1)).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = &cluster.nodes[0];
     let (_idle, before) = (SqlSession::open(node.postgres, TIMEOUT).await.unwrap(), node.postmaster());
     process::signal(before.unwrap(), Signal::TERM);

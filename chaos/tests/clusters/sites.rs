@@ -12,7 +12,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn the_loss_of_a_site_costs_no_commit_and_no_person() {
     crate::requirements::require("namespaces", netns::works().await);
-    let cluster = Cluster::healthy(sites::spec(&["a", "a", "b", "b"])).await.unwrap();
+    let cluster = Cluster::healthy(sites::spec(&["a", "a", "b", "b"]).own("it has sites")).await.unwrap();
     let _delays = sites::separate(&cluster).await.unwrap();
     let is_safe = until(TIMEOUT, "three sites that can be lost", async || {
         let report = cluster.nodes[0].get("/overview").await?.json()["sites"].take();

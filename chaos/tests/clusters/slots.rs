@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, holds_for, until};
 use serde_json::{Value, json};
 
 use crate::THREE;
@@ -38,7 +38,7 @@ async fn replicas_keep_slots_for_the_others_and_move_them_forward() {
 /// for that one is inactive, but still moves forward (P257, P258).
 #[tokio::test]
 async fn a_follower_of_a_replica_that_never_leads_streams_and_holds_no_wal_back() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (upstream, follower) = (replicas[0], replicas[1]);
     for (node, tags) in
@@ -80,7 +80,10 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
         },
         "postgresql": {"parameters": {"wal_level": "logical", "hot_standby_feedback": "off"}},
     });
-    let cluster = Cluster::healthy(Spec::generated(3).dcs(&dcs)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).dcs(&dcs).own("it needs slots and parameters from its start"))
+            .await
+            .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let named = "select slot_name from pg_replication_slots where slot_name in ('backup', 'changes', 'elsewhere') order by 1";
     for node in &cluster.nodes {
@@ -158,7 +161,10 @@ async fn a_slot_that_cannot_be_created_is_told() {
     let dcs = json!({"slots": slots, "postgresql": {"parameters": {
         "wal_level": "logical", "max_replication_slots": 4,
     }}});
-    let cluster = Cluster::healthy(Spec::generated(1).dcs(&dcs)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(1).dcs(&dcs).own("it needs slots and parameters from its start"))
+            .await
+            .unwrap();
     let told = async || anyhow::Ok(cluster.nodes[0].get("/why").await?.json()["retrying"].to_string());
     let named = until(2 * TIMEOUT, "both slots with their causes", async || {
         let told = told().await?;
@@ -176,7 +182,8 @@ async fn a_slot_that_cannot_be_created_is_told() {
 #[tokio::test]
 async fn slots_without_an_owner_are_dropped_in_time() {
     let dcs = json!({"member_slots_ttl": "30s"});
-    let cluster = Cluster::healthy(Spec::like_patroni(3).dcs(&dcs)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(3).dcs(&dcs).own("it leaves slots of users")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (gone, stays) = (replicas[0], replicas[1]);
     let make = |name: &str| format!("select pg_create_physical_replication_slot('{name}')");
@@ -202,10 +209,10 @@ async fn slots_without_an_owner_are_dropped_in_time() {
         Ok((stays.get("/patroni").await?.json()["pause"] == true).then_some(()))
     });
     cluster.explain(told.await).unwrap();
-    let wrong = until(Duration::from_secs(3), "no", async || {
-        Ok((stays.cell(&of(&leader.name)).await? == "0").then_some(()))
+    let kept = holds_for(Duration::from_secs(3), "the slot stays in a pause", async || {
+        Ok(stays.cell(&of(&leader.name)).await? == "1")
     });
-    assert!(wrong.await.is_err(), "dropped in pause");
+    cluster.explain(kept.await).unwrap();
     assert_eq!(stays.cell(&old).await.unwrap(), leader.name);
     cluster.patch_config(&json!({"pause": null})).await.unwrap();
     // With `member_slots_ttl: 0` a replica has slots only for members that stream from it.
@@ -226,7 +233,10 @@ async fn slots_that_are_of_no_use_are_made_anew() {
             "wal_keep_size": "16MB", "min_wal_size": "32MB", "hot_standby_feedback": "on"
         }},
     });
-    let cluster = Cluster::healthy(Spec::generated(3).dcs(&dcs)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::generated(3).dcs(&dcs).own("it needs slots and parameters from its start"))
+            .await
+            .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let status = "select wal_status from pg_replication_slots where slot_name = 'backup'";
     says(&cluster, leader, status, "reserved").await;

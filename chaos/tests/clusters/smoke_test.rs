@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, until};
 use serde_json::json;
 use tokio::task::JoinSet;
+
+use crate::TWO;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -24,7 +26,7 @@ async fn wait_primary(cluster: &Cluster, node: &ClusterNode) {
 
 #[tokio::test]
 async fn a_new_primary_that_fails_its_test_gets_no_client() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = TWO.lend().await.unwrap().without_clients("the smoke test alone decides");
     let (old, replicas) = cluster.roles().await.unwrap();
     let new = replicas[0];
     let ready = cluster.dir().join("ready");

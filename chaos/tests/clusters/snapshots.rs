@@ -19,7 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn cluster(system: FileSystem) -> Cluster {
     require("volumes", system.works());
     let spec = Spec::like_patroni(3).local(&users()).local(&json!({"matriarch": {"rewind": "snapshot"}}));
-    Cluster::healthy(Spec { volumes: Some(system), ..spec }).await.unwrap()
+    Cluster::healthy(Spec { volumes: Some(system), ..spec }.own("it has volumes of another file system"))
+        .await
+        .unwrap()
 }
 
 /// The snapshot can be started and queried for the lost rows. Two people must approve its deletion,

@@ -36,7 +36,9 @@ async fn says(site: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
 #[allow(clippy::too_many_lines, reason = "each step needs the two sites as the one before has left them")]
 async fn a_site_is_made_from_another_one_and_they_change_places() {
     let archives = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "true"}}});
-    let main = Cluster::healthy(Spec::like_patroni(2).dcs(&archives)).await.unwrap();
+    let main = Cluster::healthy(Spec::like_patroni(2).dcs(&archives).own("it becomes a standby cluster"))
+        .await
+        .unwrap();
     let (primary, _) = main.roles().await.unwrap();
     primary.sql("create table kept (id int primary key); insert into kept values (1)").await.unwrap();
     main.patch_config(&json!({"slots": {"site": {"type": "physical"}}})).await.unwrap();
@@ -157,14 +159,17 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
 /// order. The first member gets the address of the other cluster (P203).
 #[tokio::test]
 async fn a_site_is_made_by_the_methods_of_its_settings() {
-    let main = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let main = Cluster::healthy(Spec::like_patroni(1).own("it tests the bootstrap of a standby cluster"))
+        .await
+        .unwrap();
     let primary = &main.nodes[0];
     let dcs = json!({"standby_cluster": {
         "host": primary.postgres.ip().to_string(), "port": primary.postgres.port(),
         "create_replica_methods": ["fails", "copies"],
     }});
     let spec = Spec { scope: "site".into(), ..Spec::like_patroni(2) };
-    let site = Cluster::in_slot(spec.dcs(&dcs)).await.unwrap();
+    let site =
+        Cluster::in_slot(spec.dcs(&dcs).own("it tests the bootstrap of a standby cluster")).await.unwrap();
     let said = |node: &ClusterNode| node.dir.join("said.txt");
     for node in &site.nodes {
         let data = node.dir.join("data");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, SharedCluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StandingCluster, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ use crate::ttl_change::change_ttl;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| {
+static CLUSTER: StandingCluster = StandingCluster::new(|| {
     let patch = json!({"tags": {"datacenter": "dc1"}, "postgresql": {"proxy_address": "127.0.0.1:6432"}});
     Spec::like_patroni(3).dcs(&json!({"max_timelines_history": 2})).local(&patch)
 });
@@ -467,7 +467,7 @@ async fn a_foreign_leader_key_is_left_alone() {
 async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
     let mut spec = Spec::like_patroni(1).local(&json!({"namespace": "//x/y//"}));
     spec.scope = "first".to_owned();
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it tests a first start")).await.unwrap();
     let (node, key) = (&cluster.nodes[0], |name: &str| format!("/x/y/first/{name}"));
     let values = cluster.store.values_since(&key("initialize"), 1).await.unwrap();
     let values: Vec<String> = values.into_iter().flatten().map(|key| key.value).collect();
@@ -486,7 +486,7 @@ async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
 /// A node that starts before its store waits for it (P044).
 #[tokio::test]
 async fn a_node_that_starts_before_its_store_waits_for_it() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(2).own("it tests a first start")).await.unwrap();
     cluster.store.freeze().unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     for node in &cluster.nodes {

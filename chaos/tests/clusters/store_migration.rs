@@ -50,7 +50,7 @@ async fn restart(node: &ClusterNode) {
 /// A daemon whose file still names the old store does not start there.
 #[tokio::test]
 async fn a_paused_cluster_moves_to_another_store_and_back() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).own("it gets another store")).await.unwrap();
     let _etcd = etcd_beside(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let before = postmasters(&cluster);
@@ -112,7 +112,7 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
 /// `resume`, no standby is promoted, because the primary still answers.
 #[tokio::test]
 async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).own("it gets another store")).await.unwrap();
     let _etcd = etcd_beside(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let before = postmasters(&cluster);
@@ -153,7 +153,7 @@ async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
 #[tokio::test]
 async fn records_are_not_restored_beside_running_daemons() {
     let spec = Spec::like_patroni(2).dcs(&json!({"ttl": 20}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("it gets another store")).await.unwrap();
     let file = cluster.dir().join("dump.json").display().to_string();
     ctl(&cluster, &["store", "dump", &file]).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
@@ -177,7 +177,7 @@ async fn records_are_not_restored_beside_running_daemons() {
 async fn records_are_backed_up_and_restored() {
     for spec in [Spec::like_patroni(1), Spec::generated(1)] {
         let embedded = spec.etcd == 0;
-        let cluster = Cluster::healthy(spec).await.unwrap();
+        let cluster = Cluster::healthy(spec.own("it gets another store")).await.unwrap();
         let node = &cluster.nodes[0];
         cluster.patch_config(&json!({"loop_wait": 2})).await.unwrap();
         let file = cluster.dir().join("dump.json").display().to_string();

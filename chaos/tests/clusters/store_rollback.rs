@@ -7,7 +7,7 @@ use matriarch_chaos::cluster::store::ClusterStore;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 const LONG: Duration = Duration::from_secs(90);
 
@@ -28,8 +28,7 @@ async fn wait_synchronous(cluster: &Cluster, leader: &ClusterNode) {
 /// acknowledged row may be lost.
 #[tokio::test]
 async fn an_old_backup_of_the_store_does_not_choose_the_leader() {
-    let settings = json!({"ttl": 10, "loop_wait": 2, "retry_timeout": 3, "synchronous_mode": true});
-    let spec = Spec { etcd: 1, ..Spec::like_patroni(3) }.dcs(&settings);
+    let spec = Spec::generated(3).on_etcd("etcdctl makes the backup").own("its store goes back in time");
     let cluster = Cluster::healthy(spec).await.unwrap();
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();

@@ -218,7 +218,10 @@ async fn the_checkpoint_before_a_switchover_costs_no_writes() {
 #[tokio::test]
 async fn sigterm_just_after_a_restart_loses_no_commit() {
     let slow = json!({"postgresql": {"parameters": {"wal_retrieve_retry_interval": "2s"}}});
-    let cluster = Cluster::healthy(Spec::like_patroni(2).dcs(&slow)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(2).dcs(&slow).own("its only standby must be the last copy"))
+            .await
+            .unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     assert_eq!(leader.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
     leader.sql("create table kept as select 1 as id").await.unwrap();
@@ -230,7 +233,8 @@ async fn sigterm_just_after_a_restart_loses_no_commit() {
 /// All daemons get SIGTERM when a whole cluster is stopped. Then no standby will connect.
 #[tokio::test]
 async fn a_stopping_leader_does_not_wait_for_a_member_that_stops_too() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(2).own("its only standby must be the last copy")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let user = leader.cell("select usename from pg_stat_replication").await.unwrap();
     leader.sql(&format!("alter role {user} nologin")).await.unwrap();

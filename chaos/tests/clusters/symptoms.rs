@@ -346,7 +346,7 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     require("volumes", disk::works());
     let volumes = Some(FileSystem::Ext4);
     let spec = Spec { volumes, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": true}));
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("it has volumes and backups")).await.unwrap();
     let repository = cluster.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();
     RunAs::choose().unwrap().own(&repository).unwrap();

@@ -1,29 +1,29 @@
 //! Synchronous replication: after any failover no acknowledged row is missing, and only synchronous
 //! standbys are promoted.
-//! The tests share one cluster, and each sets its own mode. It uses etcd, because most of the nodes
-//! die.
+//! Each test sets its own mode. The clusters use etcd, because most of the nodes die.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, SharedCluster, Spec, Workload, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Workload, holds_for, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+
+use crate::{LIKE_PATRONI, ON_ETCD, THREE};
 
 /// Time limit of a recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
 const PACE: Duration = Duration::from_millis(15);
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::like_patroni(3));
-
 /// Borrows the cluster and sets the mode. Waits until the sync key contains this number of
 /// standbys.
 async fn lend(mode: &Value, standbys: usize) -> BorrowedCluster {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let mut patch = json!({
         "synchronous_mode": null, "synchronous_mode_strict": null, "synchronous_node_count": null,
         "postgresql": {"parameters": {"synchronous_standby_names": null}},
@@ -77,18 +77,23 @@ fn named<'a>(cluster: &'a Cluster, name: &str) -> &'a ClusterNode {
     cluster.nodes.iter().find(|node| node.name == name).unwrap()
 }
 
-/// True if there is no leader for longer than a lease.
-async fn has_no_leader(cluster: &Cluster) -> bool {
-    let ttl = cluster.ttl();
-    let led = until(ttl + Duration::from_secs(4), "no", async || Ok(cluster.leader().await.map(|_| ())));
-    led.await.is_err()
+/// Checks that these nodes stay standbys for longer than a lease.
+async fn has_no_leader(cluster: &Cluster, running: &[&ClusterNode]) {
+    for node in running {
+        cluster.wait_answer(node, "select pg_is_in_recovery()", "t", TIMEOUT).await.unwrap();
+    }
+    let stays = holds_for(cluster.ttl() + Duration::from_secs(4), "no standby is promoted", async || {
+        let states = try_join_all(running.iter().map(|node| node.cell("select pg_is_in_recovery()"))).await?;
+        Ok(states.iter().all(|is_standby| is_standby == "t"))
+    });
+    cluster.explain(stays.await).unwrap();
 }
 
 /// Several leaders die under writes. Each time the synchronous standby takes over, not the other
 /// one, and no acknowledged row is missing (P247, P254, P032).
 #[tokio::test]
 async fn the_synchronous_standby_leads_after_every_leader_without_loss() {
-    let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
+    let cluster = THREE.lend_with(&json!({"synchronous_mode": true})).await.unwrap();
     let workload = under_writes(&cluster).await;
     for _ in 0..3 {
         wait_standbys(&cluster, 1).await;
@@ -134,7 +139,7 @@ async fn a_lost_standby_is_replaced_and_the_last_one_leaves_the_leader_alone() {
     for name in [&first[0], &second[0]] {
         named(&cluster, name).start().unwrap();
     }
-    assert!(has_no_leader(&cluster).await, "one that lacks commits was promoted\n{}", cluster.report());
+    has_no_leader(&cluster, &cluster.others(leader)).await;
     leader.start().unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
     nothing_is_lost(&cluster, workload).await.unwrap();
@@ -180,7 +185,7 @@ async fn rows_for_a_client(cluster: &Cluster, of: &ClusterNode) -> anyhow::Resul
 /// A commit waits on a leader without standbys, and then the postmaster is killed. Returns the
 /// leader after its server has restarted, and the old timeline.
 async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) {
-    let (leader, mut replicas) = cluster.roles().await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
     for sql in [
         "drop table if exists unseen",
         "create table unseen (id int)",
@@ -192,10 +197,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) 
     }
     assert_eq!(rows_for_a_client(cluster, leader).await.unwrap(), Ok("0".to_owned()));
     let timeline = leader.timeline().await.unwrap();
-    // Stop the synchronous standby last. Otherwise only the leader may lead for a moment, and then
-    // it does not need to hide unreplicated rows.
-    let standbys = wait_standbys(cluster, 1).await;
-    replicas.sort_by_key(|replica| standbys.contains(&replica.name));
+    wait_standbys(cluster, 2).await;
     for replica in &replicas {
         replica.kill();
         let streams =
@@ -228,8 +230,7 @@ async fn crashed_while_a_commit_waits(cluster: &Cluster) -> (&ClusterNode, u32) 
 /// (F122).
 #[tokio::test]
 async fn after_a_crash_no_client_reads_unreplicated_rows() {
-    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
-    let cluster = lend(&strict, 1).await;
+    let cluster = ON_ETCD.lend().await.unwrap().without_clients("only one commit may wait");
     let (leader, timeline) = crashed_while_a_commit_waits(&cluster).await;
     let refused = rows_for_a_client(&cluster, leader).await.unwrap();
     assert!(
@@ -251,7 +252,7 @@ async fn after_a_crash_no_client_reads_unreplicated_rows() {
     assert_eq!(cluster.explain(seen.await).unwrap(), "1");
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name, "{}", cluster.report());
     assert_eq!(leader.timeline().await.unwrap(), timeline);
-    wait_standbys(&cluster, 1).await;
+    wait_standbys(&cluster, 2).await;
 
     let (leader, _) = crashed_while_a_commit_waits(&cluster).await;
     assert!(rows_for_a_client(&cluster, leader).await.unwrap().is_err(), "{}", cluster.report());
@@ -286,7 +287,7 @@ async fn a_quorum_elects_and_less_than_one_does_not() {
     leader.signal(Signal::STOP);
     named(&cluster, &standbys[0]).kill();
     leader.kill();
-    assert!(has_no_leader(&cluster).await, "one without a quorum was promoted\n{}", cluster.report());
+    has_no_leader(&cluster, &[named(&cluster, &standbys[1])]).await;
     named(&cluster, &standbys[0]).start().unwrap();
     cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     leader.start().unwrap();

@@ -44,7 +44,11 @@ async fn has_rows(node: &ClusterNode, rows: &str) -> anyhow::Result<()> {
 /// with it. Links to directories in use are not followed (F157, F168).
 #[tokio::test]
 async fn tablespaces_and_wal_elsewhere_go_where_the_data_directory_goes() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).local(&users()).own("its members have tablespaces from their start"),
+    )
+    .await
+    .unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let (space, own) = (folder(n1, "space"), n2.dir.join("space"));
     // Two servers on one machine cannot use the same path, so the replica has its own settings.
@@ -105,7 +109,11 @@ fn unmount(node: &ClusterNode) {
 
 #[tokio::test]
 async fn a_leader_without_its_tablespace_does_not_start_again() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).local(&users()).own("its members have tablespaces from their start"),
+    )
+    .await
+    .unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let whole = async {
         start_with_tablespace(&cluster, n1, n2).await?;
@@ -129,7 +137,11 @@ async fn a_leader_without_its_tablespace_does_not_start_again() {
 /// The replica would stream without an error, and lack the row after a switchover.
 #[tokio::test]
 async fn a_replica_with_an_old_tablespace_does_not_start() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(2).local(&users()).own("its members have tablespaces from their start"),
+    )
+    .await
+    .unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let whole = async {
         start_with_tablespace(&cluster, n1, n2).await?;
@@ -189,8 +201,14 @@ fn make_readable(volume: &Path) {
 #[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
 async fn the_contents_of_a_mount_point_are_moved() {
     require("volumes", FileSystem::Ext4.works());
-    let cluster =
-        Cluster::in_slot(Spec::like_patroni(3).dcs(&json!({"ttl": 20})).local(&users())).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec::like_patroni(3)
+            .dcs(&json!({"ttl": 20}))
+            .local(&users())
+            .own("its members have tablespaces from their start"),
+    )
+    .await
+    .unwrap();
     let user = RunAs::choose().unwrap();
     for node in &cluster.nodes {
         disk::make(&node.data(), FileSystem::Ext4, disk::SIZE, &user).await.unwrap();
@@ -246,7 +264,7 @@ async fn follower_of<'a>(cluster: &'a Cluster, next: &ClusterNode) -> anyhow::Re
 async fn when_space_is_short_the_quarantine_says_so_and_keeps_what_it_has() {
     require("volumes", disk::works());
     let spec = Spec { volumes: Some(FileSystem::Ext4), ..Spec::like_patroni(2) };
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("its members have tablespaces from their start")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     let whole = async {

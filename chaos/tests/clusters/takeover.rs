@@ -32,7 +32,7 @@ async fn serve(cluster: &Cluster, data: &Path, address: std::net::SocketAddr, mo
 
 /// One node, not started, beside a running server with these roles.
 async fn beside_a_server(spec: Spec, roles: &str) -> (Cluster, Option<i32>) {
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("it begins beside a running server")).await.unwrap();
     let node = &cluster.nodes[0];
     serve(&cluster, &node.data(), node.postgres, "").await;
     node.sql(&format!("create table kept (id int); {roles}")).await.unwrap();
@@ -132,7 +132,8 @@ fn point(link: &Path, to: &Path) {
 /// second host another server runs at that path. The copy must use its own directory.
 #[tokio::test]
 async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(2).own("it begins beside a running server")).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     // Both hosts have this path. Here it is a link, which changes before the second node starts.
     let place = shared(&cluster, "lib").join("main");

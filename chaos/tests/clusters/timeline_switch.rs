@@ -58,7 +58,7 @@ async fn replicate(leader: &ClusterNode, standby: &ClusterNode, table: &str) -> 
 /// A standby has read the history of a leader that died at once. The next leader continues the timeline before it.
 #[tokio::test]
 async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
-    let cluster = Cluster::healthy(Spec::generated(3)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(3).own("it needs the first timeline")).await.unwrap();
     let (first, replicas) = cluster.roles().await.unwrap();
     let (next, misled) = (replicas[0], replicas[1]);
     shell(&misled.data(), r"printf '1\t0/F000000\tno recovery target specified\n' > pg_wal/00000002.history");
@@ -78,7 +78,7 @@ async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
 /// The daemon completes such a segment before a promotion, and before a start.
 #[tokio::test]
 async fn the_first_segment_of_a_later_timeline_is_completed() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).own("it needs the first timeline")).await.unwrap();
     let (first, replicas) = cluster.roles().await.unwrap();
     let second = replicas[0];
     let switch = replicate(first, second, "before_promotion").await.unwrap();

@@ -27,7 +27,7 @@ const ENCRYPTED: &str = "select count(*) from pg_stat_replication join pg_stat_s
 
 /// Prepares three nodes, and does not start them.
 pub async fn generated() -> Cluster {
-    Cluster::in_slot(Spec::generated(3)).await.unwrap()
+    Cluster::in_slot(Spec::generated(3).own("its certificates or passwords change")).await.unwrap()
 }
 
 async fn generate(cluster: &Cluster, node: &ClusterNode) {
@@ -139,7 +139,11 @@ async fn switch_over<'a>(cluster: &'a Cluster, options: &[&str]) -> &'a ClusterN
 async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     require("namespaces", netns::works().await);
     let tcpdump = packages::get("tcpdump", RequiredProgram::Tcpdump).unwrap();
-    let cluster = Cluster::in_slot(Spec { relay: true, ..Spec::generated(3) }).await.unwrap();
+    let cluster = Cluster::in_slot(
+        Spec { relay: true, ..Spec::generated(3) }.own("the capture begins before the first start"),
+    )
+    .await
+    .unwrap();
     let filter = format!("net {}/24", cluster.net().address(0));
     let args = ["-ilo", "-Zroot", "-B65536", "-U", "-w", "packets", &filter];
     let mut capture = launch(&tcpdump, &args, cluster.dir());
@@ -214,7 +218,7 @@ async fn a_running_cluster_gets_tls_behind_haproxy() {
 
 #[tokio::test]
 async fn a_name_outside_the_authority_waits_until_the_clients_trust_it() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).own("its authority changes")).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let connect = async |mode: &str, root: &Path| {
         let (ip, root) = (leader.postgres.ip(), root.display());
@@ -355,7 +359,10 @@ async fn a_foreign_certificate_and_a_wrong_clock_do_not_stop_the_primary() {
     if clock::library().is_none() {
         packages::install(&[RequiredProgram::Faketime]).unwrap();
     }
-    let cluster = Cluster::in_slot(Spec { clocks: true, ..Spec::generated(3) }).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec { clocks: true, ..Spec::generated(3) }.own("its hosts have false clocks"))
+            .await
+            .unwrap();
     let leader = start(&cluster).await;
     let (odd, primary) = (*cluster.others(leader).last().unwrap(), leader.postmaster());
     odd.stop(TIMEOUT).await.unwrap();

@@ -4,16 +4,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::setup::python_with;
-use matriarch_chaos::{Cluster, Spec};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
+
+use crate::LIKE_PATRONI;
 
 const TIMEOUT: Duration = Duration::from_secs(400);
 
 #[tokio::test]
 async fn top_follows_the_cluster_and_restores_the_terminal() {
     let python = python_with("pyte", "0.8.2").await.unwrap();
-    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/top.py");
     // The file of a member that is never killed, because the view asks it while the store is gone.

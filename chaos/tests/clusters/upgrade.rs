@@ -217,7 +217,10 @@ async fn a_difficult_cluster_is_upgraded_without_a_failed_statement() {
 #[tokio::test]
 #[cfg_attr(any(skip = "postgres-18", skip = "postgres-19"), ignore = "MATRIARCH_SKIP")]
 async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
-    let cluster = &Cluster::in_slot(on_version(Spec::generated(3), 18)).await.unwrap();
+    let cluster =
+        &Cluster::in_slot(on_version(Spec::generated(3), 18).own("it gets another version of Postgres"))
+            .await
+            .unwrap();
     // Both versions write into one archive, and the standbys read from it.
     let archive = directory(cluster, "archive").display().to_string();
     let parameters = json!({"archive_mode": "on", "archive_command": format!("cp %p {archive}/%f.new && mv {archive}/%f.new {archive}/%f")});
@@ -281,7 +284,11 @@ async fn result(cluster: &Cluster) -> String {
 #[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
 async fn a_killed_upgrade_ends_on_one_version() {
     let logical = json!({"postgresql": {"parameters": {"wal_level": "logical"}}});
-    let cluster = &Cluster::healthy(on_version(Spec::like_patroni(3).dcs(&logical), 17)).await.unwrap();
+    let cluster = &Cluster::healthy(
+        on_version(Spec::like_patroni(3).dcs(&logical), 17).own("it gets another version of Postgres"),
+    )
+    .await
+    .unwrap();
     cluster
         .roles()
         .await
@@ -387,7 +394,11 @@ async fn fill_disks(nodes: &[&ClusterNode]) {
 async fn fail_in(phase: UpgradePhase, victim: Victim) {
     let volumes =
         matches!(victim, Victim::LeaderDisk | Victim::StandbyDisks).then_some(disk::FileSystem::Ext4);
-    let cluster = &Cluster::healthy(on_version(Spec { volumes, ..Spec::generated(3) }, 17)).await.unwrap();
+    let cluster = &Cluster::healthy(
+        on_version(Spec { volumes, ..Spec::generated(3) }, 17).own("it gets another version of Postgres"),
+    )
+    .await
+    .unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
     leader.sql(COUNTED).await.unwrap();
     let mut confirmed = Vec::new();
@@ -475,7 +486,8 @@ async fn bad_input_is_refused_before_anything_stops() {
     let parameters =
         json!({"postgresql": {"parameters": {"max_prepared_transactions": 1, "wal_level": "logical"}}});
     let spec = Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(1) }.dcs(&parameters);
-    let cluster = &Cluster::healthy(on_version(spec, 16)).await.unwrap();
+    let cluster =
+        &Cluster::healthy(on_version(spec, 16).own("it gets another version of Postgres")).await.unwrap();
     let (node, pid) = (&cluster.nodes[0], cluster.nodes[0].postmaster());
     let run = async |statements: &[&str]| {
         for sql in statements {

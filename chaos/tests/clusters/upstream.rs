@@ -5,6 +5,8 @@ use std::time::Duration;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
 
+use crate::THREE;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn tag(node: &ClusterNode, tags: &Value) {
@@ -21,7 +23,7 @@ async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
 /// member is down (P239). A replica with `nostream` does not stream and has no slot (P240).
 #[tokio::test]
 async fn a_replica_follows_the_member_in_its_tags() {
-    let cluster = Cluster::healthy(Spec::generated(3).dcs(&json!({"member_slots_ttl": "5s"}))).await.unwrap();
+    let cluster = THREE.lend_with(&json!({"member_slots_ttl": "5s"})).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (upstream, follower) = (replicas[0], replicas[1]);
     tag(follower, &json!({"replicatefrom": upstream.name})).await;
@@ -46,7 +48,7 @@ async fn a_replica_follows_the_member_in_its_tags() {
 /// replica is then restarted with the cluster's settings (P241).
 #[tokio::test]
 async fn a_replica_with_too_small_settings_is_restarted() {
-    let cluster = Cluster::healthy(Spec::generated(2)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::generated(2).own("max_connections needs a restart")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let more = json!({"postgresql": {"parameters": {"max_connections": 177}}});
     cluster.patch_config(&more).await.unwrap();
@@ -73,7 +75,7 @@ async fn a_synchronous_standby_is_released_before_it_restarts() {
     // If it is not released within two `loop_wait`, it restarts anyway. So `loop_wait` is long
     // here.
     let dcs = json!({"synchronous_mode": true, "ttl": 30, "loop_wait": 10});
-    let cluster = Cluster::healthy(Spec::generated(3).dcs(&dcs)).await.unwrap();
+    let cluster = THREE.lend_with(&dcs).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let named = until(TIMEOUT, "a synchronous standby", async || {
         let names = leader.cell("show synchronous_standby_names").await?;

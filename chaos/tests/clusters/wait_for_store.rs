@@ -27,7 +27,8 @@ async fn start_without_store(cluster: &Cluster, node: &ClusterNode) {
 
 #[tokio::test]
 async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
-    let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(1).own("its member sends events from its start")).await.unwrap();
     let node = &cluster.nodes[0];
     node.sql("create table orders as select 7 as id").await.unwrap();
     node.kill();
@@ -45,7 +46,10 @@ async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
 
 #[tokio::test]
 async fn after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby() {
-    let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let cluster =
+        Cluster::healthy(Spec::like_patroni(1).own("it ends with a server that was started by hand"))
+            .await
+            .unwrap();
     let node = &cluster.nodes[0];
     node.signal(Signal::KILL);
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
@@ -61,7 +65,7 @@ async fn after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby
 /// For example, `postgresql.service` starts the old primary after a reboot. No fencer guards that server.
 #[tokio::test]
 async fn each_primary_that_another_program_starts_is_stopped() {
-    let cluster = Cluster::healthy(Spec::like_patroni(1)).await.unwrap();
+    let cluster = Cluster::healthy(Spec::like_patroni(1).own("it starts servers by hand")).await.unwrap();
     let node = &cluster.nodes[0];
     node.stop(TIMEOUT).await.unwrap();
     start_without_store(&cluster, node).await;
@@ -80,7 +84,8 @@ async fn each_primary_that_another_program_starts_is_stopped() {
 /// The operator prepares a takeover, and the server was down at the start of the daemon.
 #[tokio::test]
 async fn a_server_that_was_never_in_a_cluster_is_not_stopped() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(1)).await.unwrap();
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(1).own("its member has never been in a cluster")).await.unwrap();
     let node = &cluster.nodes[0];
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     as_operator(&format!("{bin}/initdb -D {} --no-sync > /dev/null", data.display())).await;
@@ -98,7 +103,7 @@ async fn a_server_that_was_never_in_a_cluster_is_not_stopped() {
 #[tokio::test]
 async fn a_killed_fencer_is_replaced_before_the_store_answers() {
     let spec = Spec::like_patroni(1).dcs(&json!({"ttl": 10}));
-    let cluster = Cluster::healthy(spec).await.unwrap();
+    let cluster = Cluster::healthy(spec.own("its only member has etcd")).await.unwrap();
     let node = &cluster.nodes[0];
     let replace_both = async || {
         let killed = node.fencer().unwrap();

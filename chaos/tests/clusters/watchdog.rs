@@ -82,7 +82,9 @@ async fn metric(node: &ClusterNode, name: &str) -> f64 {
 /// before another node leads (F37).
 #[tokio::test]
 async fn only_a_leader_that_holds_its_lease_pings() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members have a watchdog from their start"))
+        .await
+        .unwrap();
     let devices: Vec<WatchdogDevice> = cluster.nodes.iter().map(WatchdogDevice::of).collect();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
@@ -140,7 +142,9 @@ async fn only_a_leader_that_holds_its_lease_pings() {
 /// A node without its required watchdog does not lead and reports the reason (P213).
 #[tokio::test]
 async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3)).await.unwrap();
+    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members have a watchdog from their start"))
+        .await
+        .unwrap();
     let [barred, rest @ ..] = &cluster.nodes[..] else { panic!("three nodes") };
     let missing = barred.dir.join("missing");
     require(barred, &missing);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use matriarch_chaos::workload::verified::{self, CommitSafety, under_writes};
 use matriarch_chaos::{
-    BorrowedCluster, Cluster, ClusterNode, HaProgram, SharedCluster, Spec, Workload, until,
+    BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
 };
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The second node's name, and the slot name that Patroni derives from it.
 const SECOND: (&str, &str) = ("Node-2.x", "node_2_x");
 
-static CLUSTER: SharedCluster = SharedCluster::made_by(|| Box::pin(found()));
+static CLUSTER: StandingCluster = StandingCluster::made_by(|| Box::pin(found()));
 
 /// Borrows the cluster and makes the given node its leader.
 async fn lend(leader: usize) -> anyhow::Result<BorrowedCluster> {
@@ -45,7 +45,7 @@ async fn found() -> anyhow::Result<Cluster> {
         nodes: vec![HaProgram::Patroni, HaProgram::Patroni, HaProgram::Matriarch],
         ..Spec::like_patroni(3).run_by(HaProgram::Patroni)
     };
-    let mut cluster = Cluster::in_slot(spec).await?;
+    let mut cluster = Cluster::for_tests(spec).await?;
     SECOND.0.clone_into(&mut cluster.nodes[1].name);
     cluster.nodes[1].edit(&json!({"name": SECOND.0}))?;
     for node in &cluster.nodes[..2] {
@@ -259,7 +259,7 @@ async fn become_program(cluster: &mut Cluster, node: usize, program: HaProgram) 
 /// is needed, because its fencer would kill Postgres.
 async fn swap(node: usize, paused: bool) -> anyhow::Result<()> {
     let mut lent = lend(0).await?;
-    let cluster = lent.alone().context("it was lent to this test")?;
+    let cluster = lent.alone();
     let workload = under_writes(cluster, CommitSafety::Return).await?;
     let postmaster = cluster.nodes[node].postmaster();
     anyhow::ensure!(postmaster.is_some());
@@ -321,7 +321,10 @@ async fn a_replicas_daemon_is_swapped() {
 /// says (docs/src/operate/moving-from-patroni.md). Postgres runs on, and the clients write on.
 #[tokio::test]
 async fn a_cluster_moves_from_patroni_and_back_in_a_pause() {
-    let mut cluster = Cluster::healthy(Spec::like_patroni(3).run_by(HaProgram::Patroni)).await.unwrap();
+    let mut cluster =
+        Cluster::healthy(Spec::like_patroni(3).run_by(HaProgram::Patroni).own("it begins with Patroni"))
+            .await
+            .unwrap();
     let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
     let postmasters =
         |cluster: &Cluster| cluster.nodes.iter().map(ClusterNode::postmaster).collect::<Vec<_>>();
@@ -345,7 +348,10 @@ async fn a_cluster_moves_from_patroni_and_back_in_a_pause() {
 /// and is restarted. It must not conclude that the store has lost data.
 #[tokio::test]
 async fn a_member_taken_over_on_the_first_timeline_leads_on_after_a_restart() {
-    let mut cluster = Cluster::healthy(Spec::like_patroni(1).run_by(HaProgram::Patroni)).await.unwrap();
+    let mut cluster =
+        Cluster::healthy(Spec::like_patroni(1).run_by(HaProgram::Patroni).own("it begins with Patroni"))
+            .await
+            .unwrap();
     let postmaster = cluster.nodes[0].postmaster();
     cluster.nodes[0].kill_coordinator();
     become_program(&mut cluster, 0, HaProgram::Matriarch).await.unwrap();

@@ -79,7 +79,9 @@ pub async fn with_backups() -> (Cluster, PathBuf) {
 
 /// The same with these nodes.
 pub async fn with_backups_on(spec: Spec) -> (Cluster, PathBuf) {
-    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let cluster = Cluster::in_slot(spec.own("a cluster keeps the marks and the schedule of its backups"))
+        .await
+        .unwrap();
     let repository = directory(&cluster, "backups");
     start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
     (cluster, repository)

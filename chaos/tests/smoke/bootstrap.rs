@@ -8,16 +8,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, merge};
-use matriarch_chaos::{ClusterNode, SharedCluster, Spec, until};
+use matriarch_chaos::{ClusterNode, Spec, StandingCluster, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const RULES: [&str; 2] = ["host all all all scram-sha-256", "host replication replicator all scram-sha-256"];
 
-static CLUSTER: SharedCluster = SharedCluster::new(|| Spec::generated(3).with_real_initdb());
+static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3).with_real_initdb());
 /// For the settings that a generated file does not have.
-static LIKE_PATRONI: SharedCluster = SharedCluster::new(|| {
+static LIKE_PATRONI: StandingCluster = StandingCluster::new(|| {
     Spec::like_patroni(3).local(&json!({"bootstrap": {"pg_hba": RULES}, "postgresql": {"pg_hba": null}}))
 });
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, one_writer, under_writes};
-use matriarch_chaos::{Cluster, Spec, Workload, until};
+use matriarch_chaos::{Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -45,7 +45,7 @@ async fn the_node_of_the_leader_dies_and_another_takes_over_without_loss() {
 /// deadline. When the daemon continues, it becomes a replica (F35).
 #[tokio::test]
 async fn a_frozen_daemon_is_fenced() {
-    let cluster = Cluster::healthy(Spec::like_patroni(3)).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     let frozen = Moment::now();

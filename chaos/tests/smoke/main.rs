@@ -9,7 +9,7 @@
     reason = "a panic is a failed test, in its helpers too"
 )]
 
-use matriarch_chaos::{SharedCluster, Spec};
+use matriarch_chaos::{Spec, StandingCluster};
 
 mod backup;
 mod bootstrap;
@@ -21,4 +21,4 @@ mod failover;
 mod rejoin;
 
 /// Three nodes that the tests share.
-static THREE: SharedCluster = SharedCluster::new(|| Spec::generated(3));
+static THREE: StandingCluster = StandingCluster::new(|| Spec::generated(3));
