@@ -1,5 +1,6 @@
 //! Plays the commands of the pages for operators as they stand there, on hosts with systemd. The
 //! hosts are containers with the files of this machine; `play.py` has the steps.
+//! `MATRIARCH_PAGES_PART` chooses one of its parts.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a panic is a failed test, in its helpers too")]
 
@@ -41,6 +42,7 @@ async fn the_commands_of_the_pages_work_on_hosts_with_systemd() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pages/play.py");
     let mut play = Command::new(PYTHON);
     play.arg("-B").arg(script).arg(&tools.built).arg(setup::patroni().await.unwrap());
+    play.args(std::env::var_os("MATRIARCH_PAGES_PART"));
     // Each command and each wait in it has a deadline.
     let ended = play.output().unwrap();
     let printed =

@@ -22,7 +22,7 @@ import outputs
 # Each has its own hosts. Three run at a time.
 PARTS = ["backups", "planned_work", "application", "repairs", "stores", "running_server", "debian_server", "tutorial"]
 PARTS += ["from_patroni", "troubleshooting"]
-# The chaos harness checks times, so it runs alone. Tests beside this one hold the lock MATRIARCH_BUSY_LOCK.
+# The chaos harness checks times, so it runs alone.
 LAST_PART = "breaking"
 # clusters/symptoms.rs, clusters/upgrade.rs, chaos/kubernetes and the part automation play the commands of these pages.
 ELSEWHERE = [f"operate/{name}.md" for name in "symptoms major-upgrade os-upgrade containers kubernetes automation".split()]
@@ -64,8 +64,6 @@ def play_all():
 
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
         passed = list(pool.map(passes, PARTS))
-    if lock := os.environ.get("MATRIARCH_BUSY_LOCK"):
-        subprocess.run(["flock", lock, "true"], check=True)
     if not all([*passed, passes(LAST_PART)]):
         sys.exit("".join(logs))
     files = [*book.SOURCE.glob("operate/*.md"), *book.SOURCE.glob("concepts/*.md"), book.SOURCE / "tutorial.md"]
