@@ -109,11 +109,15 @@ pub fn is_named(test: &str, name: &str) -> bool {
     test.rsplit("::").next() == Some(name)
 }
 
-/// The names in the table of guarantees.
+/// The tests in the table of guarantees. A name with a hyphen is a scenario, and one test plays them all.
 fn guarantees(page: &str) -> Vec<String> {
     let table = page.lines().skip_while(|line| !line.contains("| shown by |"));
     let cells = table.take_while(|line| line.starts_with('|')).filter_map(|row| row.rsplit('|').nth(1));
-    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
+    cells
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .filter(|name| !name.contains('-'))
+        .map(str::to_owned)
+        .collect()
 }
 
 fn cluster_tests() -> anyhow::Result<Vec<Check>> {
@@ -158,7 +162,8 @@ mod tests {
 
     #[test]
     fn the_guarantees_are_the_last_column_of_their_table() {
-        let page = "`a`\n\n| guarantee | shown by |\n|---|---|\n| `b` holds | `c`, `d` |\n\n| e | `f` |\n";
+        let page =
+            "`a`\n\n| guarantee | shown by |\n|---|---|\n| `b` holds | `c`, `d`, `e-f` |\n\n| e | `f` |\n";
         assert_eq!(guarantees(page), ["c", "d"]);
         assert!(guarantees(include_str!("../../../../docs/src/guarantees.md")).len() > 10);
     }
