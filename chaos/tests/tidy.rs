@@ -143,7 +143,7 @@ fn depends_leftwards(krate: &str, manifest: &str) -> Vec<String> {
         let name: String = line.chars().take_while(|c| c.is_alphanumeric() || *c == '-').collect();
         (line.contains('=') || line.contains(".workspace")).then_some(name)
     });
-    let wrong = used.filter(|name| place(name).is_some_and(|at| place(krate).is_some_and(|own| at >= own)));
+    let wrong = used.filter(|name| place(name).is_some_and(|at| place(krate).is_some_and(|own| at > own)));
     wrong.map(|name| format!("{krate} must not use {name}, which stands right of it")).collect()
 }
 

@@ -164,7 +164,7 @@ impl World {
                 self.write_operation(name, operation, *guard, switchover.as_ref())?;
             }
             Step::WriteDatabaseMembers { names, guard } => {
-                self.write_database_members(name, names, *guard)?
+                self.write_database_members(name, names, *guard)?;
             }
             Step::LockOverwrite { guard } => self.write_overwrite_lock(name, true, *guard)?,
             Step::UnlockOverwrite { guard } => self.write_overwrite_lock(name, false, *guard)?,

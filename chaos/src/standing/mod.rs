@@ -72,8 +72,8 @@ impl StandingCluster {
         Self { recipe: ClusterRecipe::By(make), queue: Queue::new() }
     }
 
-    /// Returns a healthy cluster that no other test uses. It has its initial files and settings, and no tables, roles or
-    /// databases of earlier tests. Any member may lead, on any timeline.
+    /// Returns a healthy cluster that no other test uses. It has its initial files and settings, and no tables,
+    /// roles or databases of earlier tests. Any member may lead, on any timeline.
     ///
     /// # Errors
     /// If it cannot be started, or does not become healthy.

@@ -1,4 +1,4 @@
-//! The tests that wait for one kind of cluster. Each passes its slot on to the next, with its cluster if that is usable.
+//! The tests that wait for one kind of cluster. Each passes its slot on to the next, with a usable cluster.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

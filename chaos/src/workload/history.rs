@@ -282,16 +282,18 @@ pub struct ClientConnection {
     open: Option<SqlSession>,
     /// Number of connections so far.
     pub sessions: u32,
+    /// Timeout of a connection attempt.
+    pub connect_timeout: Duration,
 }
 
-/// Timeout of a connection attempt. A frozen server accepts connections but does not answer.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The usual timeout of a connection attempt. A frozen server accepts connections but does not answer.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl ClientConnection {
     /// A connection to one of these servers at a time.
     #[must_use]
     pub fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers, at: 0, open: None, sessions: 0 }
+        Self { servers, at: 0, open: None, sessions: 0, connect_timeout: CONNECT_TIMEOUT }
     }
 
     /// The current server.
@@ -303,7 +305,7 @@ impl ClientConnection {
     /// The open connection, or a new one. `None` if the server refuses.
     pub async fn session(&mut self) -> Option<&SqlSession> {
         if self.open.is_none() {
-            self.open = SqlSession::open(self.server()?, CONNECT_TIMEOUT).await.ok();
+            self.open = SqlSession::open(self.server()?, self.connect_timeout).await.ok();
             self.sessions += u32::from(self.open.is_some());
         }
         self.open.as_ref()

@@ -213,7 +213,7 @@ async fn two_nodes_and_a_witness_survive_the_leader() {
 /// An idle cluster writes nothing to its disks, although it renews its leases.
 #[tokio::test]
 async fn an_idle_cluster_writes_nothing_to_its_disks() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = THREE.lend().await.unwrap().without_clients("the cluster must be idle");
     let mut last = (written(&cluster), Moment::now());
     let idle = until(TIMEOUT, "a whole ttl without a write", async || {
         let now = written(&cluster);

@@ -5,13 +5,14 @@
 use std::time::Duration;
 
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, holds_for, until};
+use matriarch_chaos::{Cluster, ClusterNode, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
 use crate::fake_programs::{dismiss, stand_in};
+use crate::succession::stay_standbys;
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -155,12 +156,7 @@ async fn a_member_that_must_not_lead_does_not() {
     next.kill();
     // Only members with `nofailover` are left. They must stay replicas for longer than a lease.
     let ttl = cluster.ttl();
-    let stays =
-        holds_for(ttl + Duration::from_secs(4), "no member with nofailover is promoted", async || {
-            let sql = "select pg_is_in_recovery()";
-            Ok(barred.cell(sql).await? == "t" && leader.cell(sql).await? == "t")
-        });
-    cluster.explain(stays.await).unwrap();
+    cluster.explain(stay_standbys(&[barred, leader], ttl + Duration::from_secs(4)).await).unwrap();
     next.start().unwrap();
     admit(&cluster, &[barred, leader]).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

@@ -36,6 +36,11 @@ fn quick_settings() -> Value {
 /// Borrows a cluster and starts clients. Waits until the failsafe key lists every member on every node.
 async fn start(kind: &'static StandingCluster, settings: &Value) -> (BorrowedCluster, Workload) {
     let cluster = kind.lend_with(settings).await.unwrap();
+    let workload = start_clients(&cluster).await;
+    (cluster, workload)
+}
+
+async fn start_clients(cluster: &Cluster) -> Workload {
     let mut workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
     for server in cluster.servers() {
         workload.add_client(&[server], Duration::from_millis(20));
@@ -56,7 +61,7 @@ async fn start(kind: &'static StandingCluster, settings: &Value) -> (BorrowedClu
         Ok(Some(()))
     });
     cluster.explain(named.await).unwrap();
-    (cluster, workload)
+    workload
 }
 
 async fn active(node: &ClusterNode) -> bool {
@@ -134,7 +139,9 @@ async fn writes_go_on_without_the_store_while_all_members_agree() {
 /// Writes continue (F72).
 #[tokio::test]
 async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
-    let (cluster, workload) = start(&ON_THREE_ETCD, &json!({"failsafe_mode": null})).await;
+    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": null}));
+    let cluster = Cluster::healthy(spec.own("only a new cluster gets the default")).await.unwrap();
+    let workload = start_clients(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };

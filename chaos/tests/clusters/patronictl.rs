@@ -15,6 +15,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+const SAME_TEXT: &str = "both tools must see the same WAL positions";
+
 static CLUSTER: StandingCluster = StandingCluster::new(spec);
 
 /// For tests that leave old data on disk. `matriarchctl list` shows them, and Patroni has none.
@@ -65,7 +67,7 @@ async fn started(node: &ClusterNode) -> anyhow::Result<String> {
 /// right values.
 #[tokio::test]
 async fn the_lists_are_the_same_in_every_format() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let id = cluster.store.get(&cluster.key("initialize")).await.unwrap().unwrap().value;
     let pretty = both(&cluster, &["list"]).await.unwrap();
@@ -104,7 +106,7 @@ async fn the_lists_are_the_same_in_every_format() {
 /// The commands `version` (P171), `dsn` (P172), `query` (P173) and `show-config` (P174).
 #[tokio::test]
 async fn both_tools_print_the_same_members_and_settings() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let number: u32 = leader.cell("show server_version_num").await.unwrap().parse().unwrap();
     let postgres = format!("{}.{}", number / 10000, number % 10000);
@@ -146,7 +148,7 @@ async fn both_tools_print_the_same_members_and_settings() {
 /// is not overwritten (P175).
 #[tokio::test]
 async fn settings_are_edited_with_the_same_words() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let before = config(&cluster).await.unwrap();
     let file = cluster.dir().join("settings.yml");
     let path = file.display().to_string();
@@ -228,7 +230,7 @@ async fn edit_meanwhile(
 /// fails (P176).
 #[tokio::test]
 async fn pause_and_resume_wait_for_every_member() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     for tool in ["patronictl", "matriarchctl"] {
         let paused = ctl(&cluster, tool, &["pause", "--wait"]).await.unwrap();
         assert!(paused.contains("Success: cluster management is paused"), "{tool}: {paused}");
@@ -248,7 +250,7 @@ async fn pause_and_resume_wait_for_every_member() {
 /// `switchover --candidate --force` works (P177), and `history` shows it (P170).
 #[tokio::test]
 async fn a_switchover_by_either_tool() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     for tool in ["patronictl", "matriarchctl"] {
         let (_, replicas) = cluster.roles().await.unwrap();
         let candidate = replicas[0].name.as_str();
@@ -282,7 +284,7 @@ async fn a_switchover_by_either_tool() {
 /// A scheduled switchover is listed and can be deleted with `flush` (P178).
 #[tokio::test]
 async fn a_scheduled_switchover_is_shown_and_flushed() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let candidate = replicas[0].name.as_str();
     let at = "2099-01-01T10:00:00+00:00";
@@ -308,7 +310,7 @@ async fn a_scheduled_switchover_is_shown_and_flushed() {
 /// failover (P224).
 #[tokio::test]
 async fn a_failover_with_and_without_a_leader() {
-    let cluster = WITH_OLD_DATA.lend().await.unwrap();
+    let cluster = WITH_OLD_DATA.lend().await.unwrap().without_clients(SAME_TEXT);
     let (_, replicas) = cluster.roles().await.unwrap();
     let candidate = replicas[0].name.as_str();
     let said = ctl(&cluster, "patronictl", &["failover", "--candidate", candidate, "--force"]).await.unwrap();
@@ -339,7 +341,7 @@ async fn a_failover_with_and_without_a_leader() {
 /// restart (P181). The leader stays leader (P276).
 #[tokio::test]
 async fn restarts_reach_exactly_those_that_are_meant() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let one = replicas[0].name.as_str();
     let all: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
@@ -378,7 +380,7 @@ async fn restarts_reach_exactly_those_that_are_meant() {
 /// second one is refused meanwhile.
 #[tokio::test]
 async fn a_restart_of_all_ends_with_the_old_leader() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let mut before = Vec::new();
     for node in &cluster.nodes {
@@ -423,7 +425,7 @@ async fn three_wait(cluster: &Cluster, change: &str) -> anyhow::Result<()> {
 /// --pending` restarts these members (P181), and then no restart is pending (P278).
 #[tokio::test]
 async fn pending_restarts_are_shown_and_done() {
-    let mut cluster = CLUSTER.lend().await.unwrap();
+    let mut cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     cluster.discard_after_test();
     let change = ["edit-config", "--force", "-p", "max_connections=60"];
     ctl(&cluster, "patronictl", &change).await.unwrap();
@@ -446,7 +448,7 @@ async fn pending_restarts_are_shown_and_done() {
 /// `restart --scheduled --pg-version` is listed (P182), and `flush restart` deletes it (P185).
 #[tokio::test]
 async fn a_scheduled_restart_is_shown_and_flushed() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (_, replicas) = cluster.roles().await.unwrap();
     let name = replicas[0].name.as_str();
     let at = "2099-01-01T10:00:00+00:00";
@@ -477,7 +479,7 @@ async fn a_scheduled_restart_is_shown_and_flushed() {
 /// P157).
 #[tokio::test]
 async fn reload_reads_the_files_again() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients(SAME_TEXT);
     let (_, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     for (tool, wanted) in [("patronictl", "dc2"), ("matriarchctl", "dc1")] {
@@ -504,7 +506,7 @@ async fn reload_reads_the_files_again() {
 /// (P184).
 #[tokio::test]
 async fn reinit_makes_a_new_copy_and_waits_for_it() {
-    let cluster = WITH_OLD_DATA.lend().await.unwrap();
+    let cluster = WITH_OLD_DATA.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let name = replicas[0].name.as_str();
     let copy = || std::fs::metadata(replicas[0].data()).unwrap().ino();
@@ -525,7 +527,7 @@ async fn reinit_makes_a_new_copy_and_waits_for_it() {
 /// If the copy fails, `reinit` reports it, and the old data directory stays in use.
 #[tokio::test]
 async fn reinit_says_when_no_copy_was_made() {
-    let cluster = WITH_OLD_DATA.lend().await.unwrap();
+    let cluster = WITH_OLD_DATA.lend().await.unwrap().without_clients(SAME_TEXT);
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (node, name) = (replicas[0], replicas[0].name.as_str());
     let old = std::fs::metadata(node.data()).unwrap().ino();

@@ -428,7 +428,8 @@ async fn a_leader_whose_port_is_blocked_is_replaced() {
 /// Its timeline is in no history of the cluster, like that of a server that was promoted by hand.
 #[tokio::test]
 async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
-    let cluster = &THREE.lend().await.unwrap();
+    let faulted = start(Spec::generated(3).own("it has no earlier promotions"), "quorum").await;
+    let cluster = &faulted.cluster;
     let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
     let next = standbys[0];

@@ -5,14 +5,14 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Workload, holds_for, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::succession::stay_standbys;
 use crate::{LIKE_PATRONI, ON_ETCD, THREE};
 
 /// Time limit of a recovery.
@@ -80,13 +80,12 @@ fn named<'a>(cluster: &'a Cluster, name: &str) -> &'a ClusterNode {
 /// Checks that these nodes stay standbys for longer than a lease.
 async fn has_no_leader(cluster: &Cluster, running: &[&ClusterNode]) {
     for node in running {
-        cluster.wait_answer(node, "select pg_is_in_recovery()", "t", TIMEOUT).await.unwrap();
+        let runs = until(TIMEOUT, "a running standby", async || {
+            Ok((node.get("/patroni").await?.json()["state"] == "running").then_some(()))
+        });
+        cluster.explain(runs.await).unwrap();
     }
-    let stays = holds_for(cluster.ttl() + Duration::from_secs(4), "no standby is promoted", async || {
-        let states = try_join_all(running.iter().map(|node| node.cell("select pg_is_in_recovery()"))).await?;
-        Ok(states.iter().all(|is_standby| is_standby == "t"))
-    });
-    cluster.explain(stays.await).unwrap();
+    cluster.explain(stay_standbys(running, cluster.ttl() + Duration::from_secs(4)).await).unwrap();
 }
 
 /// Several leaders die under writes. Each time the synchronous standby takes over, not the other

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::workload::InsertRecord;
-use matriarch_chaos::{Cluster, ClusterNode, Workload, until};
+use matriarch_chaos::{Cluster, ClusterNode, Workload, holds_for, until};
 use matriarch_dcs::Moment;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -53,4 +53,16 @@ pub async fn wait_succeeded<'a>(
     assert!(left.is_empty(), "{} leads and of {} are left {left:?}", next.name, old.name);
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     next
+}
+
+/// Checks that none of these nodes is promoted during `span`. Their daemons must answer all that time.
+pub async fn stay_standbys(nodes: &[&ClusterNode], span: Duration) -> anyhow::Result<()> {
+    holds_for(span, "no standby is promoted", async || {
+        for node in nodes {
+            let status = node.get("/patroni").await?.json();
+            anyhow::ensure!(status["role"] == "replica", "{} says {status}", node.name);
+        }
+        Ok(true)
+    })
+    .await
 }

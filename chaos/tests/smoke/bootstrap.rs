@@ -137,7 +137,7 @@ async fn the_shared_configuration_is_that_of_the_file() {
 /// cluster does not write these keys again (P018, P005).
 #[tokio::test]
 async fn members_tell_what_others_need_and_write_nothing_when_idle() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap().without_clients("the cluster must be idle");
     let (leader, _) = cluster.roles().await.unwrap();
     let timeline = leader.timeline().await.unwrap();
     for node in &cluster.nodes {

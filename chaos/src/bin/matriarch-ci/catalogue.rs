@@ -75,7 +75,7 @@ impl Catalogue {
         Ok(Self { quick, always: [vec![random], shown].concat(), optional, guarantees })
     }
 
-    /// All but the quick checks, in steps. The pages are played as a whole, which also finds a command that no part has.
+    /// All but the quick checks, in steps. Only the whole of the pages finds a command that no part has.
     pub fn everything(&self) -> [(&'static str, Vec<Check>); 3] {
         let all = self.always.iter().chain(&self.optional).filter(|check| !check.name.starts_with("pages::"));
         let (schedules, others): (Vec<Check>, Vec<Check>) =

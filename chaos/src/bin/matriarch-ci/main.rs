@@ -22,7 +22,7 @@ use crate::areas::Areas;
 use crate::catalogue::{Catalogue, Check};
 use crate::report::Report;
 
-/// After this time, counted from the start of `.ci/run`, the default run ends its optional tests. The limit is 35 minutes.
+/// The default run ends its optional tests this long after the start of `.ci/run`. The limit is 35 minutes.
 const BUDGET: Duration = Duration::from_mins(32);
 
 /// Runs the tests, from the top of the repository.

@@ -56,7 +56,7 @@ pub fn run(
 
 /// Takes the next checks that fit into the time. Returns their tests as one job, and each command as another.
 fn next_jobs(waiting: &mut Vec<Check>, left: Option<Duration>) -> Vec<Vec<Check>> {
-    let mut room = left.map_or(usize::MAX, |left| left.div_duration_f32(TIME_FOR_EACH) as usize);
+    let mut room = left.map_or(usize::MAX, |left| (left.as_secs() / TIME_FOR_EACH.as_secs()) as usize);
     let taken = waiting.extract_if(.., |check| {
         let is_taken = room > 0 && fits(check, left);
         room = room.saturating_sub(if is_taken { cost(check) } else { 0 });
