@@ -182,7 +182,7 @@ impl Spec {
     /// fencing. For tests of parity, of migration, of etcd, and of what the lease alone does.
     #[must_use]
     pub fn like_patroni(count: usize) -> Self {
-        let spec = Self { is_generated: false, ..Self::generated(count) };
+        let spec = Self { is_generated: false, cached_initdb: false, ..Self::generated(count) };
         spec.on_etcd("Patroni's usual store").run_by(HaProgram::tested())
     }
 

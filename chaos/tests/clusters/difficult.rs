@@ -90,7 +90,8 @@ impl DifficultCluster {
     pub async fn start_as(spec: Spec, programs: Option<&Path>) -> Self {
         require("namespaces", netns::works().await);
         let parameters = json!({"wal_level": "logical", "wal_retrieve_retry_interval": "200ms"});
-        let cluster = Cluster::in_slot(spec.with_real_initdb()).await.unwrap();
+        let cluster =
+            Cluster::in_slot(spec.with_real_initdb().own("initdb puts its files on volumes")).await.unwrap();
         let outside =
             Cluster::start(Spec::like_patroni(1).dcs(&json!({"postgresql": {"parameters": parameters}})));
         let (outside, volumes) = (outside.await.unwrap(), directory(&cluster, "volumes"));

@@ -120,7 +120,7 @@ impl Report {
             match name.contains(' ') {
                 true => println!("FAILED: {name}"),
                 false => {
-                    println!("FAILED, and this plays it alone: .ci/run --seed {} --only {name}", self.seed)
+                    println!("FAILED, and this plays it alone: .ci/run --seed {} --only {name}", self.seed);
                 }
             }
         }

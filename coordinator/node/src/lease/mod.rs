@@ -33,7 +33,7 @@ enum LeaseCommand {
     /// Writes the leader key again, under a new session.
     Rewrite(oneshot::Sender<Result<bool, AdoptError>>),
     Prove(oneshot::Sender<Result<Epoch, RenewError>>),
-    Release(Option<StatusRecord>, oneshot::Sender<Result<bool, StoreError>>),
+    Release(Option<Box<StatusRecord>>, oneshot::Sender<Result<bool, StoreError>>),
     Ttl(Duration),
 }
 
@@ -203,7 +203,7 @@ impl LeaseHandle {
     /// # Errors
     /// Fails if the store does not answer or refuses.
     pub async fn release(&self, status: Option<StatusRecord>) -> anyhow::Result<bool> {
-        self.send_command(|answer| LeaseCommand::Release(status, answer))
+        self.send_command(|answer| LeaseCommand::Release(status.map(Box::new), answer))
             .await?
             .context("releasing the leader lease")
     }

@@ -285,7 +285,7 @@ impl Renewer {
                 let _ = answer.send(outcome);
             }
             LeaseCommand::Release(status, answer) => {
-                let outcome = self.release(status).await;
+                let outcome = self.release(status.map(|status| *status)).await;
                 let _ = answer.send(outcome);
             }
             LeaseCommand::Ttl(ttl) => self.set_ttl(ttl).await,
