@@ -138,4 +138,8 @@ Kubernetes:
 
 harness:
   paths: [chaos/src/]
+  checks: ["harness::"]
+
+fault schedules:
+  paths: [chaos/src/check/, chaos/src/fault/, chaos/src/run/, chaos/src/scenarios/]
   checks: ["harness::", "schedule::"]
