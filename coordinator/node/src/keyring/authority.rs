@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
@@ -51,7 +51,7 @@ struct Limits {
 impl Authority {
     /// Creates an authority for these hosts. Clients that trust the `former` one trust it too.
     pub fn new<'a>(former: Option<&Self>, hosts: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let limits = if let Some(before) = former.and_then(|former| former.limits.as_ref()) {
             Limits { permitted: before.permitted.widened(hosts), in_use: before.in_use.clone() }
         } else {
@@ -134,7 +134,7 @@ impl Authority {
     /// Returns a new key, and its certificate for these host names and addresses with its chain (PEM). `end` is the
     /// time since 1970.
     pub fn issue(&self, member: &str, names: &BTreeSet<String>, end: Duration) -> anyhow::Result<String> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let mut parameters = CertificateParams::new(Vec::from_iter(names.iter().cloned()))?;
         parameters.distinguished_name = common_name(member);
         (parameters.not_before, parameters.not_after) =
@@ -170,6 +170,12 @@ impl Authority {
     fn issuer(&self) -> Issuer<'static, &KeyPair> {
         Issuer::new(parameters(&self.key), &self.key)
     }
+}
+
+/// Each login with TLS signs and verifies with these keys. OpenSSL 3.0 and ring have fast code for P-256, but not for
+/// P-384, which is the default of rcgen.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 /// The fields of an authority's certificate that follow from its key, so the certificate need not be parsed.
