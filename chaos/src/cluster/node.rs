@@ -19,7 +19,7 @@ use crate::cluster::spec::{self, HaProgram};
 use crate::cluster::sql::SqlSession;
 use crate::cluster::user::RunAs;
 use crate::cluster::wait::until;
-use crate::cluster::{cpu_time, passwords, test_times};
+use crate::cluster::{cpu_time, passwords, poll_sessions, test_times};
 
 /// Timeout of the login in [`ClusterNode::sql`]. A frozen server accepts connections but does not answer.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -377,12 +377,18 @@ impl ClusterNode {
         self.client().request(self.rest, method, path, Some(&body.to_string()), Duration::from_secs(90)).await
     }
 
-    /// Runs statements in a new session and returns the rows as text.
+    /// Runs statements in a new session and returns the rows as text. The queries of one [`until`] share a session.
     ///
     /// # Errors
     /// If Postgres refuses the connection or a statement fails.
     pub async fn sql(&self, sql: &str) -> anyhow::Result<Vec<Vec<String>>> {
-        SqlSession::open(self.postgres, LOGIN_TIMEOUT).await?.rows(sql, STATEMENT_TIMEOUT).await
+        let session = match poll_sessions::take(self.postgres) {
+            Some(session) => session,
+            None => SqlSession::open(self.postgres, LOGIN_TIMEOUT).await?,
+        };
+        let rows = session.rows(sql, STATEMENT_TIMEOUT).await?;
+        poll_sessions::keep(self.postgres, session, sql);
+        Ok(rows)
     }
 
     /// The first cell of the first row of a query.

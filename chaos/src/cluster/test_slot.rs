@@ -8,16 +8,20 @@ use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
 use rustix::fs::StatVfsMountFlags;
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit};
 
 use crate::cluster::net::open_lock;
-use crate::cluster::{setup, test_times};
+use crate::cluster::{machine_load, setup, test_times};
 
 /// Maximum number of test processes with clusters on one machine.
 const TEST_PROCESSES: u8 = 2;
 /// Maximum number of tests with clusters in one process. The threads of all others wait.
 pub const SLOTS: usize = 6;
+/// So many of them run even if the cores are busy.
+const SURE_SLOTS: usize = 3;
 static FREE_SLOTS: Semaphore = Semaphore::const_new(SLOTS);
+/// Held by the test that is next in line for a slot.
+static NEXT_IN_LINE: Mutex<()> = Mutex::const_new(());
 /// The lock that lets this process run clusters. It is held until the process ends.
 static PLACE: OnceCell<File> = OnceCell::const_new();
 /// Done when the first test asks for a slot.
@@ -52,7 +56,7 @@ impl TestSlot {
         PLACE.get_or_try_init(wait_place).await?;
         let permit = match HELD.with_borrow(Weak::upgrade) {
             Some(held) => held,
-            None => Arc::new(FREE_SLOTS.acquire().await?),
+            None => Arc::new(wait_permit().await?),
         };
         Ok(Self { permit }.adopt())
     }
@@ -63,6 +67,13 @@ impl TestSlot {
         HELD.set(Arc::downgrade(&self.permit));
         self
     }
+}
+
+async fn wait_permit() -> anyhow::Result<SemaphorePermit<'static>> {
+    let _next = NEXT_IN_LINE.lock().await;
+    let permit = FREE_SLOTS.acquire().await?;
+    while SLOTS - FREE_SLOTS.available_permits() > SURE_SLOTS && !machine_load::has_idle_cpu().await? {}
+    Ok(permit)
 }
 
 /// Lets each failed test print the command that plays it alone, and so on a new cluster.

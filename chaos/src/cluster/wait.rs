@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::Context;
 use matriarch_dcs::Moment;
 
+use crate::cluster::poll_sessions::{OF_WAIT, PollSessions};
+
 /// The shortest interval between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest interval. A long wait checks less often, to leave CPU time for other processes.
@@ -24,19 +26,22 @@ pub async fn until<T>(
 ) -> anyhow::Result<T> {
     let began = Moment::now();
     let deadline = began + limit;
-    loop {
-        let asked = Moment::now();
-        let looked = probe().await;
-        if let Ok(Some(value)) = looked {
-            return Ok(value);
+    let checks = async {
+        loop {
+            let asked = Moment::now();
+            let looked = probe().await;
+            if let Ok(Some(value)) = looked {
+                return Ok(value);
+            }
+            if Moment::now() > deadline {
+                let last = looked.err().map(|err| format!(" (last: {err:#})")).unwrap_or_default();
+                anyhow::bail!("waited {limit:?} for {what}, in vain{last}");
+            }
+            let interval = (Moment::now().since(began) / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL);
+            tokio::time::sleep(interval.max((Moment::now().since(asked) * REST.0).min(REST.1))).await;
         }
-        if Moment::now() > deadline {
-            let last = looked.err().map(|err| format!(" (last: {err:#})")).unwrap_or_default();
-            anyhow::bail!("waited {limit:?} for {what}, in vain{last}");
-        }
-        let interval = (Moment::now().since(began) / 20).clamp(POLL_INTERVAL, LONGEST_INTERVAL);
-        tokio::time::sleep(interval.max((Moment::now().since(asked) * REST.0).min(REST.1))).await;
-    }
+    };
+    OF_WAIT.scope(PollSessions::default(), checks).await
 }
 
 /// Calls `probe` again and again for the time `span`, and at least once after it.

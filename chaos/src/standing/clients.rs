@@ -22,8 +22,6 @@ use crate::workload::insert::Inserter;
 const TABLE: &str = "standing.writes";
 /// The time between two attempts of one client. Each write also renews the read lease, and costs about 15 ms of CPU.
 const PACE: Duration = Duration::from_millis(400);
-/// Clients that give up slow logins and try again would keep a busy machine busy.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each test has this many ids of its own.
 const IDS: i64 = 1_000_000;
 
@@ -79,7 +77,6 @@ impl BackgroundClients {
             client,
             servers: vec![*server],
             pace: PACE,
-            connect_timeout: CONNECT_TIMEOUT,
             next: Arc::clone(&self.next_id),
             history_writer: self.history.clone(),
         };

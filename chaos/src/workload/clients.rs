@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::cluster::node::ClusterNode;
 use crate::workload::append::{ListClient, Lists};
-use crate::workload::history::{AttemptOutcome, CONNECT_TIMEOUT, ClientHistory, HistoryWriter, Insert};
+use crate::workload::history::{AttemptOutcome, ClientHistory, HistoryWriter, Insert};
 use crate::workload::insert::Inserter;
 use crate::workload::uri::PrintedUri;
 use crate::workload::{append, bank, churn, insert, reader, register};
@@ -156,15 +156,7 @@ impl RunningClients {
 
     fn insert(&mut self, client: u16, servers: Vec<SocketAddr>, pace: Duration, next: &Arc<AtomicI64>) {
         let (next, history_writer) = (Arc::clone(next), self.history_writer.clone());
-        let inserter = Inserter {
-            table: "writes",
-            client,
-            servers,
-            pace,
-            connect_timeout: CONNECT_TIMEOUT,
-            next,
-            history_writer,
-        };
+        let inserter = Inserter { table: "writes", client, servers, pace, next, history_writer };
         self.clients.spawn(inserter.run(self.stop.subscribe()));
     }
 

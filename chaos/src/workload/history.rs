@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::cluster::sql::SqlSession;
+use crate::workload::connect_timeout;
 
 /// What a client knows about one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -282,18 +283,13 @@ pub struct ClientConnection {
     open: Option<SqlSession>,
     /// Number of connections so far.
     pub sessions: u32,
-    /// Timeout of a connection attempt.
-    pub connect_timeout: Duration,
 }
-
-/// The usual timeout of a connection attempt. A frozen server accepts connections but does not answer.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl ClientConnection {
     /// A connection to one of these servers at a time.
     #[must_use]
     pub fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers, at: 0, open: None, sessions: 0, connect_timeout: CONNECT_TIMEOUT }
+        Self { servers, at: 0, open: None, sessions: 0 }
     }
 
     /// The current server.
@@ -305,7 +301,7 @@ impl ClientConnection {
     /// The open connection, or a new one. `None` if the server refuses.
     pub async fn session(&mut self) -> Option<&SqlSession> {
         if self.open.is_none() {
-            self.open = SqlSession::open(self.server()?, self.connect_timeout).await.ok();
+            self.open = SqlSession::open(self.server()?, connect_timeout()).await.ok();
             self.sessions += u32::from(self.open.is_some());
         }
         self.open.as_ref()

@@ -28,8 +28,6 @@ pub struct Inserter {
     pub servers: Vec<SocketAddr>,
     /// Interval between two attempts.
     pub pace: Duration,
-    /// Timeout of a connection attempt.
-    pub connect_timeout: Duration,
     /// The next id, shared by all clients.
     pub next: Arc<AtomicI64>,
     /// The journal.
@@ -40,7 +38,6 @@ impl Inserter {
     /// Inserts rows until `stop` is true.
     pub async fn run(self, stop: watch::Receiver<bool>) {
         let mut line = ClientConnection::new(self.servers.clone());
-        line.connect_timeout = self.connect_timeout;
         while !*stop.borrow() {
             let began = matriarch_dcs::Moment::now();
             let acked = self.once(&mut line).await;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_postgres::Statement;
 
+use crate::cluster::machine_load;
 use crate::cluster::sql::SqlSession;
 use crate::cluster::wait::until;
 
@@ -29,14 +30,21 @@ pub mod register;
 pub mod uri;
 pub mod verified;
 
-/// Timeout of a connection attempt. A frozen server accepts connections but does not answer.
+/// Timeout of a login on an idle machine. A frozen server accepts connections but does not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of one insert. After it the result is unknown.
 const INSERT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause after every server has refused, to leave CPU time for the recovery.
+/// The shortest pause after every server has refused, to leave CPU time for the recovery.
 const RETRY_PAUSE: Duration = Duration::from_millis(3);
+/// The pause of each client of [`Workload::everywhere`].
+const EVERYWHERE_PAUSE: Duration = Duration::from_millis(40);
 /// Number of acknowledged writes that show that writes work. It is low enough for slow machines.
 const ENOUGH: usize = 30;
+
+/// The timeout of a login now. With a fixed one, a busy machine would do nothing but logins that end too late.
+fn connect_timeout() -> Duration {
+    machine_load::stretch(CONNECT_TIMEOUT)
+}
 
 /// What a client knows about one insert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +111,7 @@ impl Workload {
     pub async fn start(servers: &[SocketAddr], pause: Duration) -> anyhow::Result<Self> {
         let table = until(Duration::from_secs(60), "a server that takes a table", async || {
             for server in servers {
-                let Ok(session) = SqlSession::open(*server, CONNECT_TIMEOUT).await else { continue };
+                let Ok(session) = SqlSession::open(*server, connect_timeout()).await else { continue };
                 let made =
                     session.rows("create table if not exists writes (id bigint primary key)", INSERT_TIMEOUT);
                 if made.await.is_ok() {
@@ -125,9 +133,9 @@ impl Workload {
     /// # Errors
     /// As [`Workload::start`], and if no writes are acknowledged.
     pub async fn everywhere(servers: &[SocketAddr]) -> anyhow::Result<Self> {
-        let mut workload = Self::start(servers, Duration::from_millis(10)).await?;
+        let mut workload = Self::start(servers, EVERYWHERE_PAUSE).await?;
         for server in servers {
-            workload.add_client(&[*server], Duration::from_millis(40));
+            workload.add_client(&[*server], EVERYWHERE_PAUSE);
         }
         let enough = async || Ok((workload.acked() > 60).then_some(()));
         until(Duration::from_secs(90), "sixty acknowledged rows", enough).await?;
@@ -274,7 +282,7 @@ impl WorkloadClient {
             at = (at + 1) % self.servers.len().max(1);
             if refused >= self.servers.len() {
                 refused = 0;
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(self.pause.max(RETRY_PAUSE)).await;
             }
         }
     }
@@ -308,9 +316,9 @@ async fn write(
 }
 
 async fn connect(server: SocketAddr) -> Option<(SqlSession, Statement)> {
-    let session = SqlSession::open(server, CONNECT_TIMEOUT).await.ok()?;
+    let session = SqlSession::open(server, connect_timeout()).await.ok()?;
     let insert = session.client.prepare("insert into writes values ($1)");
-    let insert = tokio::time::timeout(CONNECT_TIMEOUT, insert).await.ok()?.ok()?;
+    let insert = tokio::time::timeout(connect_timeout(), insert).await.ok()?.ok()?;
     Some((session, insert))
 }
 

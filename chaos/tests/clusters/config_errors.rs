@@ -146,10 +146,12 @@ async fn a_taken_port_is_refused() {
 /// The node does not start without the programs of Postgres.
 #[tokio::test]
 async fn a_missing_binary_is_refused() {
-    let bin_dir = THREE.lend().await.unwrap().tools.postgres.clone();
+    let cluster = THREE.lend().await.unwrap();
     let words = ["/nonexistent/postgres", "set postgresql.bin_dir"];
     let wrong = json!({"postgresql": {"bin_dir": "/nonexistent"}});
-    refused(&wrong, &json!({"postgresql": {"bin_dir": bin_dir}}), &words).await.unwrap();
+    refused_in(&cluster, &wrong, &json!({"postgresql": {"bin_dir": cluster.tools.postgres}}), &words)
+        .await
+        .unwrap();
 }
 
 /// An invalid value is reported with its file and line.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
+use matriarch_chaos::cluster::machine_load::CpuTimes;
 use matriarch_dcs::Moment;
 
 use crate::catalogue::{Check, is_named};
@@ -54,11 +54,11 @@ impl Report {
         Ok(Self { folder, seed, began: Moment::now(), steps: Vec::new(), outcomes: Vec::new() })
     }
 
-    /// Runs these checks as one step.
+    /// Runs these checks as one step. Servers leave their parents, so its CPU time is that of the whole machine.
     pub fn step(&mut self, name: &str, checks: Vec<Check>, deadline: Option<Moment>) -> anyhow::Result<()> {
-        let (began, cpu_before) = (Moment::now(), busy_time()?);
+        let (began, cpu_before) = (Moment::now(), CpuTimes::read()?.busy);
         self.outcomes.extend(queue::run(checks, deadline, &self.folder)?);
-        let (took, cpu) = (Moment::now().since(began), busy_time()?.saturating_sub(cpu_before));
+        let (took, cpu) = (Moment::now().since(began), CpuTimes::read()?.busy.saturating_sub(cpu_before));
         self.steps.push(format!("{:5} s, {:5} s of CPU: {name}", took.as_secs(), cpu.as_secs()));
         Ok(())
     }
@@ -144,14 +144,4 @@ impl Report {
     fn test_times(&self) -> anyhow::Result<Vec<TestTime>> {
         Ok(job::read(&self.folder.test_times())?.lines().filter_map(TestTime::parse).collect())
     }
-}
-
-/// The time that the cores of this machine have worked. Servers leave their parents, so the time of the children would
-/// miss them.
-fn busy_time() -> anyhow::Result<Duration> {
-    let stat = std::fs::read_to_string("/proc/stat")?;
-    let ticks: Vec<u64> = stat.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
-    let [user, nice, system, _idle, _io_wait, interrupts, soft_interrupts] =
-        ticks.first_chunk().context("/proc/stat")?;
-    Ok(Duration::from_millis((user + nice + system + interrupts + soft_interrupts) * 10))
 }
