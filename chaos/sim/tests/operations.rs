@@ -52,11 +52,18 @@ fn survives(struck: &StruckOperation, killed: &str) -> bool {
 }
 
 #[test]
-fn each_operation_ends_after_a_fault_in_any_phase() {
+fn each_operation_ends_after_a_fault_in_any_phase_in_quorum_mode() {
+    assert_that_each_operation_ends("quorum");
+}
+
+#[test]
+fn each_operation_ends_after_a_fault_in_any_phase_in_synchronous_mode() {
+    assert_that_each_operation_ends("on");
+}
+
+fn assert_that_each_operation_ends(mode: &str) {
     let (mut kinds, mut broken, mut runs) = (BTreeSet::new(), Vec::new(), 0);
-    for (mode, request) in
-        ["quorum", "on"].into_iter().flat_map(|mode| REQUESTS.map(|request| (mode, request)))
-    {
+    for request in REQUESTS {
         let script =
             format!("{CLUSTER}\nset synchronous_mode={mode}\nwait 10s\nwrite n1 10\nwait 1s\n{request}");
         for fault in ["kill n1", "kill n2", "kill n3", "cancel-operation"] {

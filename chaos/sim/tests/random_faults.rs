@@ -13,10 +13,12 @@ const SEEDS: u64 = 600;
 /// from 0 takes minutes.
 const fn first_seed(fault: InjectedBug) -> u64 {
     match fault {
-        InjectedBug::VotesWithReplayed => 221,
+        InjectedBug::VotesWithReplayed => 425,
         InjectedBug::KeyNotWrittenAgain | InjectedBug::OldAnswerUsed => 98,
-        InjectedBug::RefusalForgotten => 41,
-        InjectedBug::ProofSkipped => 37,
+        InjectedBug::RefusalForgotten => 44,
+        InjectedBug::ProofSkipped => 76,
+        InjectedBug::SuccessorAnswersAtOnce => 47,
+        InjectedBug::WritesOnAlone => 12,
         _ => 0,
     }
 }
