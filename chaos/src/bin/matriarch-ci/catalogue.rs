@@ -48,7 +48,7 @@ impl Check {
 /// All checks.
 #[derive(Debug)]
 pub struct Catalogue {
-    /// The style and the README's test command. Each has the machine for itself.
+    /// The style and the README's test command. No test on a cluster runs beside them.
     pub quick: Vec<Check>,
     /// The random run, and the tests on clusters that show a guarantee.
     pub always: Vec<Check>,
@@ -69,8 +69,8 @@ impl Catalogue {
         let random =
             Check::command("random", &format!("{CHAOS} --random --duration 2m --seed {seed}"), 2, 180);
         let quick = vec![
-            Check::command("style", ".ci/style", 6, 240),
-            Check::command("cargo-test", "cargo test --no-fail-fast", 6, 300),
+            Check::command("style", ".ci/style", 2, 60),
+            Check::command("cargo-test", "cargo test --no-fail-fast", 4, 400),
         ];
         Ok(Self { quick, always: [vec![random], shown].concat(), optional, guarantees })
     }

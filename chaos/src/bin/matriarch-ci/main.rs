@@ -25,6 +25,9 @@ use crate::report::Report;
 /// The default run ends its optional tests this long after the start of `.ci/run`. The limit is 35 minutes.
 const BUDGET: Duration = Duration::from_mins(32);
 
+/// The name of the first step.
+const QUICK: &str = "style and cargo test";
+
 /// Runs the tests, from the top of the repository.
 #[derive(Debug, Parser)]
 #[command(name = ".ci/run")]
@@ -80,9 +83,7 @@ fn main() -> anyhow::Result<ExitCode> {
         report.step("the named checks", catalogue.named(&options.only)?, None)?;
     } else if options.all || options.part.is_some() {
         let part = options.part.unwrap_or(Part { index: 0, count: 1 });
-        for check in part.share(catalogue.quick.clone()) {
-            report.step(&check.name.clone(), vec![check], None)?;
-        }
+        report.step(QUICK, part.share(catalogue.quick.clone()), None)?;
         for (name, checks) in catalogue.everything() {
             report.step(name, part.share(checks), None)?;
         }
@@ -90,9 +91,7 @@ fn main() -> anyhow::Result<ExitCode> {
         let areas = Areas::read()?;
         let changed = areas.changed(&changes::newest_first()?)?;
         println!("The changed areas, the last one first: {}", areas::names(&changed));
-        for check in catalogue.quick.clone() {
-            report.step(&check.name.clone(), vec![check], None)?;
-        }
+        report.step(QUICK, catalogue.quick.clone(), None)?;
         report.step("guarantees and random faults", catalogue.always.clone(), None)?;
         let optional = order::by_priority(catalogue.optional.clone(), &changed, seed);
         report.step("changed areas and a share of the rest", optional, Some(deadline))?;
