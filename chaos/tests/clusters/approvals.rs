@@ -8,6 +8,8 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
 use matriarch_config::Secret;
 use serde_json::{Value, json};
 
+use crate::common::sentences::DATA_REPLACED;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SCOPE: &str = "demo";
 
@@ -147,9 +149,7 @@ async fn only_two_people_together_switch_protection_off() {
     refused(&agree(node, BOB, &request).await, 200, "deletion protection is off here for 60 minutes");
     refused(&agree(node, BOB, &request).await, 409, "already been used");
     node.reinitialize(&json!({})).await.unwrap();
-    let log = until(TIMEOUT, "the exchange", async || {
-        Ok(node.log().contains("a new copy has replaced the data directory").then_some(()))
-    });
+    let log = until(TIMEOUT, "the exchange", async || Ok(node.log().contains(DATA_REPLACED).then_some(())));
     cluster.explain(log.await).unwrap();
     cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::common::sentences::wait_rewind;
 use crate::custom_methods::{as_operator, shared};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -289,7 +290,7 @@ async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby() {
 
     std::fs::write(archive.join(&name), dropped).unwrap();
     third.start().unwrap();
-    cluster.wait_log(third, "running pg_rewind", TIMEOUT).await.unwrap();
+    wait_rewind(&cluster, third, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     cluster.wait_answer(third, "select id from kept", "1", TIMEOUT).await.unwrap();
 }
@@ -372,7 +373,7 @@ async fn a_rewound_server_does_not_archive_the_files_of_its_source() {
     new.start().unwrap();
     cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
     old.start().unwrap();
-    cluster.wait_log(old, "running pg_rewind", TIMEOUT).await.unwrap();
+    wait_rewind(&cluster, old, TIMEOUT).await.unwrap();
     cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
     let waits =
         |node: &ClusterNode| node.data().join("pg_wal/archive_status/00000002.history.ready").exists();

@@ -6,6 +6,7 @@ use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_core::Obstacle;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
@@ -15,6 +16,7 @@ use crate::backups::{
     TIMEOUT, ctl, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
     size_of_run, start_with, with_backups,
 };
+use crate::common::sentences::{ANY, rewind_lines, wait_sentence};
 
 const ORDERS: &str = "select count(*) from orders";
 
@@ -251,7 +253,7 @@ async fn a_restore_that_a_failover_has_ended_is_taken_back() {
         cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         leader.start().unwrap();
         cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
-        assert!(!leader.whole_log().contains("running pg_rewind"), "{}", leader.log());
+        assert_eq!(rewind_lines(&leader.whole_log()), 0, "{}", leader.log());
         let back = json!({"leader": second.name});
         until(TIMEOUT, "the switchover", async || cluster.switch_over(second, &back).await.map(Some))
             .await
@@ -333,7 +335,7 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
     done(&cluster, &["backup", "check"]).await;
     first.kill();
     second.start().unwrap();
-    cluster.wait_log(second, "it still has the data from before the restore on", TIMEOUT).await.unwrap();
+    wait_sentence(&cluster, second, &Obstacle::BeforeRestore(ANY.to_owned()), TIMEOUT).await.unwrap();
     first.start().unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, first.name);
     cluster.wait_answer(second, "select to_regclass('bad') is null", "t", TIMEOUT).await.unwrap();

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_core::Reason;
 
+use crate::common::sentences::name_of;
 use crate::fake_programs::wrap;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,6 +44,6 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     let back = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
     assert_eq!(back.name, leader.name);
     assert_eq!(back.cell("select it from kept").await.unwrap(), "7");
-    let said = format!("not creating a cluster: {} has data from one", leader.name);
+    let said = Reason::DataElsewhere(name_of(leader)).to_string();
     assert!(empty.whole_log().contains(&said), "{}", empty.whole_log());
 }

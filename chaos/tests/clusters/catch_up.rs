@@ -10,6 +10,7 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::backups::{done, refused};
+use crate::common::sentences::has_catch_up;
 use crate::quarantine::entries;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -71,7 +72,7 @@ async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     absent.start().unwrap();
     all_have_the_rows_of_the_leader(cluster).await;
     cluster.wait_streaming(absent, leader, TIMEOUT).await.unwrap();
-    assert!(!absent.whole_log().contains("catching up by pages"), "{}", absent.log());
+    assert!(!has_catch_up(&absent.whole_log()), "{}", absent.log());
 
     other.sql("alter system reset wal_keep_size").await.unwrap();
     other.sql("select pg_reload_conf()").await.unwrap();
@@ -82,10 +83,11 @@ async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     damage(leader, 3, 0, &[b'x'; 8192]).await;
     damage(leader, 4, 0, &[0; 8192]).await;
     absent.start().unwrap();
-    cluster.wait_log(leader, "of 2 damaged pages were replaced", TIMEOUT).await.unwrap();
+    let replaced = "damaged pages were replaced";
+    cluster.wait_log(leader, &format!("of 2 {replaced}"), TIMEOUT).await.unwrap();
     all_have_the_rows_of_the_leader(cluster).await;
     assert_eq!(absent.cell(ROWS).await.unwrap(), expected);
-    assert!(!absent.whole_log().contains("damaged pages were replaced"), "{}", absent.log());
+    assert!(!absent.whole_log().contains(replaced), "{}", absent.log());
     let audit = done(cluster, &["audit", "-f", "json"]).await;
     let fetched = audit.split("done: ").find_map(|rest| rest.split_once(" of ")?.0.parse::<u32>().ok());
     // The new database has 7 MB, and the table 13 MB.
@@ -210,7 +212,7 @@ async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten() 
     refused(cluster, &["verify", "demo", &leader.name], "pg_xact/0000 lacks the commit of").await;
     for node in &cluster.nodes {
         assert_eq!(entries(node, "pages").await.unwrap(), Vec::<String>::new());
-        assert!(!node.whole_log().contains("catching up"), "{}", node.log());
+        assert!(!has_catch_up(&node.whole_log()), "{}", node.log());
     }
 }
 

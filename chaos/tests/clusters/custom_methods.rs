@@ -8,6 +8,8 @@ use std::time::Duration;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::common::sentences::DATA_REPLACED;
+
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Creates a directory that the user of every node can write to.
@@ -349,9 +351,7 @@ async fn a_replica_is_restored_without_a_leader() {
     let tried = || std::fs::read_to_string(n3.dir.join("tried")).unwrap().lines().count();
     assert_eq!(tried(), 1);
     n3.reinitialize(&json!({"from_leader": true})).await.unwrap();
-    let copied = until(TIMEOUT, "the new copy", async || {
-        Ok(n3.log().contains("a new copy has replaced the data directory").then_some(()))
-    });
+    let copied = until(TIMEOUT, "the new copy", async || Ok(n3.log().contains(DATA_REPLACED).then_some(())));
     cluster.explain(copied.await).unwrap();
     cluster.explain(cluster.wait_streaming(n3, n2, TIMEOUT).await).unwrap();
     assert_eq!(tried(), 1);

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::common::sentences::recloning_from;
 use crate::custom_methods;
 use crate::quarantine::{ALICE, SCOPE, last, reinitialize, users};
 
@@ -109,6 +110,6 @@ async fn a_replica_with_clonefrom_is_the_source_of_a_clone() {
     });
     cluster.explain(offered.await).unwrap();
     reinitialize(&cluster, copy, leader).await;
-    let told = format!("cloning {} again", source.name);
+    let told = recloning_from(source);
     assert!(copy.log().contains(&told), "{}", cluster.report());
 }

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_core::Reason;
 use serde_json::{Value, json};
+
+use crate::common::sentences::{ANY, has_sentence};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ALARM: &str = "something deletes this data directory";
@@ -36,8 +39,8 @@ async fn one_file(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<()>
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await?;
     told_once(leader).await?;
     let waits = until(TIMEOUT, "a node that waits for people", async || {
-        let said = "PG_VERSION was removed under the running primary: nothing is written over";
-        Ok(leader.log().contains(said).then_some(()))
+        let said = Reason::DataDeleted(format!("{ANY}PG_VERSION"));
+        Ok(has_sentence(&leader.log(), &said).then_some(()))
     });
     waits.await?;
     anyhow::ensure!(leader.postmaster().is_none() && !leader.data().join("PG_VERSION").exists());
@@ -65,7 +68,7 @@ async fn everything(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<(
     anyhow::ensure!(saved.len() == control.len() && saved[..8] == control[..8], "another control file");
     let waits = until(TIMEOUT, "a node that waits for people", async || {
         let why = leader.get("/why").await?.body;
-        Ok(why.contains("was removed under the running primary").then_some(()))
+        Ok(has_sentence(&why, &Reason::DataDeleted(ANY.to_owned())).then_some(()))
     });
     waits.await?;
     anyhow::ensure!(

@@ -15,6 +15,7 @@ use serde_json::json;
 use crate::backups::{
     TIMEOUT, directory, done, has_backup, in_copy, in_directory, moment, refused, shell, start_with,
 };
+use crate::common::sentences::rewind_lines;
 use crate::quarantine::{BOB, reinitialize, users};
 use crate::requirements::require;
 
@@ -316,7 +317,7 @@ async fn a_difficult_cluster_changes_its_leader_and_is_repaired() {
     cluster.wait_leader(&[&second.name], TIMEOUT).await.unwrap();
     second.start().unwrap();
     difficult.check("a failover and a rewind", "1 2 3").await;
-    assert!(second.whole_log().contains("running pg_rewind"), "{}", second.log());
+    assert!(rewind_lines(&second.whole_log()) > 0, "{}", second.log());
     difficult.write(4, "1 2 3 4").await;
 
     reinitialize(cluster, second, first).await;

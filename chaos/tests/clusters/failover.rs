@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use matriarch_chaos::{Cluster, ClusterNode, until};
+use matriarch_core::Reason;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::common::sentences::{any_member, has_sentence, rewind_lines};
 use crate::fake_programs::{dismiss, stand_in};
 use crate::succession::stay_standbys;
 
@@ -91,8 +93,7 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
     let said = until(TIMEOUT, "why the lease was released", async || {
         let log = leader.log();
         let since = log.get(before..).unwrap_or_default();
-        let why = ["Postgres is down here and n", " has all of its WAL: releasing the lease"];
-        Ok(why.iter().all(|words| since.contains(words)).then_some(()))
+        Ok(has_sentence(since, &Reason::CandidateReady(any_member())).then_some(()))
     });
     cluster.explain(said.await).unwrap();
     assert_eq!(next.cell("select n from mark").await.unwrap(), "7");
@@ -116,8 +117,8 @@ async fn sigterm_on_the_leader_hands_over_at_once() {
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     println!("no write was acknowledged for {:?}", workload.outage_since(asked));
-    let handed = "has its last checkpoint: releasing the lease";
-    assert!(leader.log().contains(handed), "{}", cluster.report());
+    let handed = Reason::HandOverLease { to: any_member() };
+    assert!(has_sentence(&leader.log(), &handed), "{}", cluster.report());
 
     // Ignore log lines of earlier tests.
     let before = leader.log().len();
@@ -125,7 +126,7 @@ async fn sigterm_on_the_leader_hands_over_at_once() {
     cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
     let log = leader.log();
     let since = log.get(before..).unwrap_or_default();
-    assert!(!since.contains("pg_rewind: "), "a clean handover needs no rewind:\n{since}");
+    assert_eq!(rewind_lines(since), 0, "a clean handover needs no rewind:\n{since}");
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 

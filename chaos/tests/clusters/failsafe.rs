@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::LIKE_PATRONI;
+use crate::common::sentences::{FENCER_KILLED, has_demotion};
 
 const LONG: Duration = Duration::from_secs(120);
 const TTL: Duration = Duration::from_secs(10);
@@ -131,7 +132,7 @@ async fn writes_go_on_without_the_store_while_all_members_agree() {
         (&leader.name, pid, before)
     );
     println!("the longest time without an acknowledged write: {:?}", workload.outage_since(killed));
-    assert!(!leader.log().contains("demoting"), "{}", leader.log());
+    assert!(!has_demotion(&leader.log()), "{}", leader.log());
     nothing_lost(workload, after).await;
 }
 
@@ -282,7 +283,7 @@ async fn a_frozen_leader_is_fenced_before_the_promises_end() {
     cluster.store.thaw();
     leader.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();
-    cluster.wait_log(leader, "the fencer killed the instance", LONG).await.unwrap();
+    cluster.wait_log(leader, &format!("{FENCER_KILLED} the instance"), LONG).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     one_writer(&workload.stop().await).unwrap();
 }

@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::LIKE_PATRONI;
+use crate::common::sentences::FENCER_KILLED;
 use crate::succession::{ended_before_another_began, last_on, successor, wait_succeeded};
 use crate::ttl_change::change_ttl;
 
@@ -108,7 +109,7 @@ async fn the_deadline_of_the_daemon_before_does_not_end_a_crash_recovery() {
     assert!(!file.exists(), "the fencer is armed: {}", old.log());
     std::fs::remove_file(cluster.dir().join("hang")).unwrap();
     cluster.wait_healthy(LONG).await.unwrap();
-    assert!(!old.log().contains("the fencer killed"), "{}", old.log());
+    assert!(!old.log().contains(FENCER_KILLED), "{}", old.log());
 }
 
 /// A daemon that restarts in time takes over the fencer and the running server. Writes continue.

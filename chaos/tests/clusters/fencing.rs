@@ -9,6 +9,7 @@ use matriarch_chaos::workload::verified::one_writer;
 use matriarch_chaos::{
     BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
 };
+use matriarch_core::Reason;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -70,7 +71,8 @@ async fn a_frozen_store_ends_writes_within_the_lease() {
     println!("it was a read-only standby after {:?}", Moment::now().since(frozen));
     // The daemon demotes Postgres itself. On a slow machine the fencer may be faster.
     let log = leader.log();
-    let ended = ["demoting to read-only", "killed the instance", "every process of the instance was killed"];
+    let demoted = Reason::StoreAwayStepDown.to_string();
+    let ended = [demoted.as_str(), "killed the instance", "every process of the instance was killed"];
     assert!(ended.iter().any(|words| log.contains(words)), "{log}");
     assert_eq!(workload.last_ack(), Some(last), "no server takes writes while the store is away");
     cluster.store.thaw();

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::ONE;
 use crate::backups::done;
+use crate::common::sentences::rewind_lines;
 use crate::divergence::diverge;
 use crate::fitness::wait_defect;
 use crate::requirements::require;
@@ -107,7 +108,7 @@ async fn tour(major: u32) {
     leader.sql("insert into told values (2), (3)").await.unwrap();
 
     diverge(&cluster).await.unwrap();
-    assert!(leader.log().contains("running pg_rewind"), "{}", leader.log());
+    assert!(rewind_lines(&leader.log()) > 0, "{}", leader.log());
     let (next, _) = cluster.roles().await.unwrap();
     assert_eq!(inserts(next, "changes").await.unwrap(), "2", "what was not confirmed before the failover");
     slot_everywhere(&cluster, major).await;
@@ -206,12 +207,12 @@ async fn recovery_parameters_follow(cluster: &Cluster, major: u32) {
 async fn switch_over(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (candidate, other) = (replicas[0], replicas[1]);
-    let (before, rewinds) = (other.postmaster(), leader.log().matches("running pg_rewind").count());
+    let (before, rewinds) = (other.postmaster(), rewind_lines(&leader.log()));
     let body = json!({"leader": leader.name, "candidate": candidate.name});
     cluster.switch_over(leader, &body).await.unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate.name);
     assert_eq!(other.postmaster(), before, "{}", other.log());
-    assert_eq!(leader.log().matches("running pg_rewind").count(), rewinds);
+    assert_eq!(rewind_lines(&leader.log()), rewinds);
 }
 
 /// A slot that Postgres synchronises survives a switchover, and is also on the old leader

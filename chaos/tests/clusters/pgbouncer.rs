@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::ONE;
+use crate::common::sentences::{POOL_ROUTED, RELOADED};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one statement. It is longer than any pause here.
@@ -226,7 +227,7 @@ async fn an_endless_transaction_holds_up_clients_for_the_configured_time() {
 
     section["on_transaction_timeout"] = json!("continue");
     configure(&cluster, &[section], &[]).await;
-    let reloaded = async || Ok((leader.log().matches("configuration reloaded").count() >= 2).then_some(()));
+    let reloaded = async || Ok((leader.log().matches(RELOADED).count() >= 2).then_some(()));
     until(TIMEOUT, "the new settings", reloaded).await.unwrap();
     assert_eq!(switch_over(&cluster).await.0, 200);
     clients.work().await;
@@ -284,8 +285,7 @@ async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
     let client = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
     let backend = async || client.rows("select pg_backend_pid()", STATEMENT).await.unwrap();
     let wait_until_told = async |times: usize| {
-        let told =
-            async || Ok((leader.whole_log().matches("routes its clients").count() >= times).then_some(()));
+        let told = async || Ok((leader.whole_log().matches(POOL_ROUTED).count() >= times).then_some(()));
         cluster.explain(until(TIMEOUT, "the address in PgBouncer", told).await).unwrap();
     };
     let first = backend().await;
@@ -431,7 +431,7 @@ async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
         node.wait_end(TIMEOUT).await.unwrap();
         node.start().unwrap();
     };
-    let times_told = || next.whole_log().matches("routes its clients").count();
+    let times_told = || next.whole_log().matches(POOL_ROUTED).count();
     let before = times_told();
     restart(next).await;
     until(TIMEOUT, "the new daemon", async || Ok((times_told() > before).then_some(()))).await.unwrap();
@@ -483,7 +483,7 @@ async fn wrong_settings_are_named() {
     let (leader, replicas) = cluster.roles().await.unwrap();
     // An earlier test may have left its settings, which would lead this PgBouncer to the leader.
     configure(&cluster, &[Value::Null], &[]).await;
-    cluster.wait_log(leader, "configuration reloaded", TIMEOUT).await.unwrap();
+    cluster.wait_log(leader, RELOADED, TIMEOUT).await.unwrap();
     let good = section(&cluster, &[bouncer.address]);
     let files = good["config_file"].as_str().unwrap().to_owned();
     let wrong = format!("set conffile = '{}'", files.replace("{name}", &replicas[0].name));

@@ -7,11 +7,13 @@ use std::time::Duration;
 use matriarch_chaos::cluster::net::ETCD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
 use matriarch_chaos::{Cluster, Spec, Workload, until};
+use matriarch_core::Reason;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::common::sentences::{any_member, wait_sentence};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -52,7 +54,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     println!("{} led {:?} after the leader was killed", next.name, Moment::now().since(killed));
     assert_eq!(next.name, candidate.name);
-    cluster.wait_log(voter, "reports that it is the new leader", TIMEOUT).await.unwrap();
+    wait_sentence(&cluster, voter, &Reason::AskedToDetach(any_member()), TIMEOUT).await.unwrap();
     matriarch_chaos::cluster::process::signal(frozen, Signal::CONT);
     cluster.explain(cluster.wait_streaming(voter, next, TIMEOUT).await).unwrap();
     leader.start().unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process::{self, ProgramOutput};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_core::Reason;
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,8 +88,8 @@ async fn a_failover_is_recorded_told_and_decided_the_same_again() {
     std::fs::write(&planted, changed).unwrap();
     let replayed = replay(&cluster, std::slice::from_ref(&planted)).await;
     assert_eq!(replayed.code, Some(1), "{replayed:?}");
-    assert!(replayed.out.contains("reason then  PAUSE: no action"), "{replayed:?}");
-    assert!(replayed.out.contains("now   no action. I am the leader with the lock"), "{replayed:?}");
+    assert!(replayed.out.contains(&format!("reason then  {}", Reason::Paused)), "{replayed:?}");
+    assert!(replayed.out.contains(&format!("now   {}", Reason::Leading)), "{replayed:?}");
     assert!(replayed.out.contains(" 1 differences"), "{replayed:?}");
 
     // A file that cannot be read gives an error of one line.

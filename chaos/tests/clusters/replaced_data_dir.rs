@@ -8,6 +8,7 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::THREE;
+use crate::common::sentences::RELOADED;
 use crate::custom_methods::as_operator;
 use crate::quarantine::{entries, free, reinitialize, users};
 
@@ -297,7 +298,7 @@ async fn a_copy_that_is_made_after_the_move_must_catch_up_too() {
     let methods = json!({"create_replica_methods": ["own", "basebackup"], "own": {"command": command}});
     replica.edit(&json!({"postgresql": methods})).unwrap();
     replica.signal(rustix::process::Signal::HUP);
-    cluster.wait_log(replica, "configuration reloaded", TIMEOUT).await.unwrap();
+    cluster.wait_log(replica, RELOADED, TIMEOUT).await.unwrap();
     replica.reinitialize(&json!({})).await.unwrap();
     cluster.wait_log(replica, "the data directory was moved aside", TIMEOUT).await.unwrap();
     cluster.explain(cluster.wait_streaming(replica, leader, TIMEOUT).await).unwrap();

@@ -15,10 +15,14 @@ use matriarch_chaos::fault::{
 };
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, StandingCluster, until};
+use matriarch_core::{Obstacle, Reason};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::common::sentences::{
+    ANY_NUMBER, FENCER_KILLED, any_member, has_sentence, name_of, rewind_lines, wait_sentence,
+};
 use crate::requirements::require;
 use crate::{IN_NAMESPACES, LIKE_PATRONI, THREE};
 
@@ -103,7 +107,7 @@ async fn a_standby_leads_with_the_last_wal_of_a_crashed_leader() {
     assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "40000", "{}", cluster.report());
     fault::undo(faulted, cut).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(!leader.log().contains("running pg_rewind"), "{}", leader.log());
+    assert_eq!(rewind_lines(&leader.log()), 0, "{}", leader.log());
 }
 
 #[tokio::test]
@@ -146,7 +150,7 @@ async fn fails_over_without_last_wal(change: fn(File) -> std::io::Result<()>) {
     // An armed fencer would kill the recovery or the rewind at the old deadline.
     let is_disarmed = async || Ok((!saved_deadline(&leader.data()).exists()).then_some(()));
     cluster.explain(until(TIMEOUT, "a disarmed fencer", is_disarmed).await).unwrap();
-    assert!(!leader.log().contains("the fencer killed"), "{}", leader.log());
+    assert!(!leader.log().contains(FENCER_KILLED), "{}", leader.log());
 }
 
 /// Stops the server processes of this type with a signal.
@@ -183,7 +187,7 @@ async fn the_last_wal_is_sent_before_the_first_checkpoint_of_a_new_leader() {
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     assert_eq!(next.cell("select count(*) from unsent").await.unwrap(), "1000", "{}", cluster.report());
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(!leader.log().contains("running pg_rewind"), "{}", leader.log());
+    assert_eq!(rewind_lines(&leader.log()), 0, "{}", leader.log());
 }
 
 /// Confirms 1,000 rows in the table `t`. Returns a function that damages their WAL on a server.
@@ -288,7 +292,7 @@ async fn a_leader_that_stops_sends_the_wal_that_no_standby_has() {
             // Postgres crashes in its checkpoint, and the standby answers late, as on an overloaded host.
             suspend(leader, "checkpointer").await;
             leader.signal(Signal::TERM);
-            cluster.wait_log(leader, "an operator stopped the daemon", TIMEOUT).await.unwrap();
+            cluster.wait_log(leader, &Reason::Stopping.to_string(), TIMEOUT).await.unwrap();
             standbys[0].signal(Signal::STOP);
             leader.kill_postmaster();
             tokio::time::sleep(Duration::from_secs(4)).await;
@@ -408,7 +412,7 @@ async fn a_standby_whose_disk_hangs_holds_up_no_failover() {
         until(TIMEOUT, "a primary", async || Ok((healthy.code("/primary").await == 200).then_some(()))).await;
     fault::undo(&faulted, repair).await.unwrap();
     cluster.explain(next).unwrap();
-    assert!(hung.whole_log().contains("the disk of this standby does not answer"), "{}", hung.log());
+    assert!(has_sentence(&hung.whole_log(), &Reason::StandbyDiskHangs), "{}", hung.log());
     cluster.wait_answer(healthy, "select count(*) from pg_stat_replication", "1", TIMEOUT).await.unwrap();
     assert_eq!(healthy.cell(table).await.unwrap(), "1");
 }
@@ -420,7 +424,7 @@ async fn a_leader_whose_port_is_blocked_is_replaced() {
     is_replaced(
         cluster.faulted(),
         Fault::Partition(Partition::PostgresPort),
-        "no standby can reach the Postgres port",
+        &Reason::PortClosed.to_string(),
     )
     .await;
 }
@@ -444,7 +448,7 @@ async fn a_leader_that_no_standby_followed_rejoins_without_an_operator() {
     cluster.explain(cluster.wait_leader(&[&next.name], TIMEOUT).await).unwrap();
     next.start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(next.log().contains("running pg_rewind"), "{}", next.log());
+    assert!(rewind_lines(&next.log()) > 0, "{}", next.log());
     cluster.explain(nothing_is_lost(cluster, workload).await).unwrap();
 }
 
@@ -513,7 +517,7 @@ async fn a_candidate_whose_tablespace_hangs_gives_the_lease_back() {
     let next = cluster.wait_leader(&[&hung.name], TIMEOUT).await;
     disk::thaw(&hung.dir);
     assert_eq!(cluster.explain(next).unwrap().cell("select count(*) from confirmed").await.unwrap(), "1");
-    assert!(hung.whole_log().contains("the disk of this standby does not answer"), "{}", hung.log());
+    assert!(has_sentence(&hung.whole_log(), &Reason::StandbyDiskHangs), "{}", hung.log());
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
@@ -691,7 +695,7 @@ async fn a_switchover_that_is_stuck_is_abandoned() {
     let worker = "select pid from pg_stat_activity where backend_type = 'logical replication launcher'";
     let next = is_abandoned(leader.cell(worker).await.unwrap(), "Postgres did not shut down cleanly").await;
     // A crash recovery of more than 2 s gives way to a standby that is complete.
-    let has_given_way = leader.whole_log().contains(&format!("{} has all of its WAL", next.name));
+    let has_given_way = has_sentence(&leader.whole_log(), &Reason::CandidateReady(name_of(next)));
     assert!(next.name == leader.name || has_given_way, "{}", cluster.report());
     let request = json!({"leader": next.name, "candidate": cluster.others(next)[0].name});
     cluster.explain(cluster.switch_over(next, &request).await).unwrap();
@@ -728,7 +732,8 @@ async fn a_leader_from_a_snapshot_does_not_lead() {
         process::run(rename, TIMEOUT).await.unwrap();
     }
     faulted.start_node(leader).unwrap();
-    cluster.wait_log(leader, "its disk is an old copy", TIMEOUT).await.unwrap();
+    let old_copy = Obstacle::OldCopy { member: any_member(), bytes: u64::from(ANY_NUMBER) };
+    wait_sentence(cluster, leader, &old_copy, TIMEOUT).await.unwrap();
     faulted.start(&faulted.all()).unwrap();
     let next = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(next.cell("select count(*) from confirmed").await.unwrap(), "1000", "{}", cluster.report());

@@ -13,10 +13,12 @@ use matriarch_chaos::fault::{
 };
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, StandingCluster, until};
+use matriarch_core::Reason;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::common::sentences::{POOL_ROUTED, any_member, has_demotion, has_sentence};
 use crate::pgbouncer::{configure, wait_for_server};
 use crate::requirements::require;
 use crate::ttl_change::change_ttl;
@@ -94,7 +96,7 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
     let after = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     assert_eq!((after.value, after.created), (before.value, before.created), "{}", cluster.report());
     for standby in standbys {
-        assert!(!standby.log().contains("does not answer: asking the other members"), "{}", standby.log());
+        assert!(!has_sentence(&standby.log(), &Reason::LeaderSilent(any_member())), "{}", standby.log());
     }
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
 }
@@ -110,7 +112,7 @@ async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
     leader.sql("alter system set synchronous_standby_names = ''").await.unwrap();
     leader.sql("select pg_reload_conf()").await.unwrap();
     let changed = Moment::now();
-    cluster.wait_log(leader, "synchronous_standby_names was changed by hand", TIMEOUT).await.unwrap();
+    cluster.wait_log(leader, &Reason::StandbyNamesChanged.to_string(), TIMEOUT).await.unwrap();
     let stopped = until(TIMEOUT, "the end of the primary", async || {
         Ok(leader
             .cell("select pg_is_in_recovery()")
@@ -259,11 +261,12 @@ async fn a_replaced_leader_does_not_give_pgbouncer_its_address() {
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
     configure(cluster, &[pgbouncer::section(cluster, &[bouncer.address])], &[&bouncer]).await;
     let (old, next, _) = replace_leader(faulted).await;
-    let told = |node: &ClusterNode| node.log().matches("routes its clients to").count();
+    let told = |node: &ClusterNode| node.log().matches(POOL_ROUTED).count();
     let before = told(old);
     drop(bouncer);
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
     wait_for_server(cluster, &bouncer, next).await;
-    cluster.wait_log(old, "demoting", TIMEOUT).await.unwrap();
+    let demoted = async || Ok(has_demotion(&old.log()).then_some(()));
+    cluster.explain(until(TIMEOUT, "the demotion of the old leader", demoted).await).unwrap();
     assert_eq!(told(old), before, "{}", cluster.report());
 }

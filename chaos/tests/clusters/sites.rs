@@ -5,6 +5,8 @@ use matriarch_chaos::cluster::hosts::netns;
 use matriarch_chaos::{Cluster, until};
 use serde_json::json;
 
+use crate::common::sentences::recloning_from;
+
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Neither the leader's site nor that of its standbys is needed, and `doctor` says so before.
@@ -39,7 +41,7 @@ async fn the_loss_of_a_site_costs_no_commit_and_no_person() {
     let (other, far) = if first == "a" { ("b", &cluster.nodes[2..]) } else { ("a", &cluster.nodes[..2]) };
     let copied = cluster.matriarchctl(&["reinit", "demo", &far[0].name, "--wait", "--force"]).await.unwrap();
     assert_eq!(copied.code, Some(0), "{copied:?}");
-    cluster.wait_log(&far[0], &format!("cloning {} again", far[1].name), TIMEOUT).await.unwrap();
+    cluster.wait_log(&far[0], &recloning_from(&far[1]), TIMEOUT).await.unwrap();
     let window = json!({"preferred_site": other, "maintenance": {"schedule": "0 * * * *"}});
     cluster.patch_config_on(&far[1], &window).await.unwrap();
     let moved = until(TIMEOUT, "a leader in the preferred site", async || {

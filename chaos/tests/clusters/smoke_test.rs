@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::TWO;
+use crate::common::sentences::RELOADED;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -66,7 +67,7 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
     for node in &cluster.nodes {
         node.edit(&json!({"matriarch": {"smoke_test": {"sql": "select false"}}})).unwrap();
         node.signal(rustix::process::Signal::HUP);
-        cluster.wait_log(node, "configuration reloaded", TIMEOUT).await.unwrap();
+        cluster.wait_log(node, RELOADED, TIMEOUT).await.unwrap();
     }
     let (code, text) = switch(new, old).await;
     assert!(code == 503 && text.contains("returned false"), "{code} {text}");

@@ -8,7 +8,10 @@ use matriarch_chaos::cluster::setup;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_core::{Obstacle, Reason};
 use serde_json::{Value, json};
+
+use crate::common::sentences::{ANY, has_sentence, name_of};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -130,15 +133,17 @@ async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
     });
     cluster.explain(resumed.await).unwrap();
     // The other standby may see first that this one has more WAL.
-    let why = format!("{} answers as a primary", leader.name);
+    let why = Obstacle::PrimaryAlive(name_of(leader)).to_string();
+    let not_eligible =
+        Reason::NotEligible(Obstacle::PrimaryAlive(name_of(leader))).to_string().replace(&why, ANY);
     let waits = until(TIMEOUT, &why, async || {
-        let have_asked = others.iter().all(|node| node.log().contains("following a different leader"));
+        let have_asked = others.iter().all(|node| has_sentence(&node.log(), &not_eligible));
         Ok((have_asked && others.iter().any(|node| node.log().contains(&why))).then_some(()))
     });
     cluster.explain(waits.await).unwrap();
     // Between its two stores, the daemon of the primary does not answer.
     assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
-    let why = format!("{} answered as a primary a moment ago", leader.name);
+    let why = Obstacle::PrimarySilent(name_of(leader)).to_string();
     let waits =
         until(TIMEOUT, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
     cluster.explain(waits.await).unwrap();

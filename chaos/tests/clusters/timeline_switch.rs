@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
-use matriarch_dcs::Lsn;
+use matriarch_core::Reason;
+use matriarch_dcs::{Lsn, Timeline};
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backups::shell;
+use crate::common::sentences::has_sentence;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a WAL segment, in bytes.
@@ -72,7 +74,8 @@ async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
     cluster.switch_over(first, &json!({"leader": first.name, "candidate": next.name})).await.unwrap();
     cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
     cluster.explain(replicate(next, misled, "later").await).unwrap();
-    assert!(misled.whole_log().contains("cannot switch to timeline 3"), "{}", cluster.report());
+    let stuck = Reason::StuckBeforeTimeline(Timeline(3));
+    assert!(has_sentence(&misled.whole_log(), &stuck), "{}", cluster.report());
 }
 
 /// The daemon completes such a segment before a promotion, and before a start.

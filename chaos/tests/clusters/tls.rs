@@ -19,6 +19,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::backups::{directory, done, has_backup, refused, shell};
+use crate::common::sentences::rewind_lines;
 use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,7 +165,7 @@ async fn no_secret_and_no_row_crosses_the_network_in_clear_text() {
     cluster.wait_leader(&[&second.name], TIMEOUT).await.unwrap();
     second.start().unwrap();
     let third = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert!(second.log().contains("pg_rewind"), "{}", cluster.report());
+    assert!(rewind_lines(&second.log()) > 0, "{}", cluster.report());
     cluster.store.freeze().unwrap();
     cluster.wait_log(third, "failsafe", TIMEOUT).await.unwrap();
     tokio::time::sleep(cluster.ttl()).await;

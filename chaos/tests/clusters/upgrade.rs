@@ -9,6 +9,7 @@ use matriarch_chaos::cluster::spec::SUPERUSER_PASSWORD;
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::cluster::{disk, packages, process};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_core::{RemovalReason, Task};
 use matriarch_dcs::{Moment, Operation, UpgradePhase, Work};
 use rustix::process::Signal;
 use serde_json::json;
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::backups::{directory, done, moment, restored, shell, size_of_run};
+use crate::common::sentences::has_sentence;
 use crate::difficult::DifficultCluster;
 use crate::requirements::require;
 
@@ -341,7 +343,8 @@ async fn a_killed_upgrade_ends_on_one_version() {
     old.start().unwrap();
     succeeds(cluster, "--finish", &[]).await;
     all_have(cluster, 18, 2).await;
-    assert!(cluster.nodes.iter().all(|node| !node.whole_log().contains("moving the data directory aside")));
+    let retire = Task::Retire { removal_reason: RemovalReason::OtherVersion, leader: None };
+    assert!(cluster.nodes.iter().all(|node| !has_sentence(&node.whole_log(), &retire)));
 }
 
 /// Waits until the upgrade is in this phase, and in the first two until `pg_upgrade` has started a server.

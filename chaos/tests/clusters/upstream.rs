@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_core::Reason;
 use serde_json::{Value, json};
 
 use crate::THREE;
@@ -64,8 +65,7 @@ async fn a_replica_with_too_small_settings_is_restarted() {
     leader.sql("create table after (id int)").await.unwrap();
     says(&cluster, replicas[0], "show max_connections", "177").await;
     says(&cluster, replicas[0], "select count(*) from pg_class where relname = 'after'", "1").await;
-    let why = "Postgres has paused replay, since its settings are lower than the primary's";
-    cluster.wait_log(replicas[0], why, TIMEOUT).await.unwrap();
+    cluster.wait_log(replicas[0], &Reason::SettingsTooLow.to_string(), TIMEOUT).await.unwrap();
 }
 
 /// Before a synchronous standby restarts, it publishes the tag `nosync`. It waits until the leader

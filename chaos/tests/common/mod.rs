@@ -3,4 +3,5 @@
 pub mod backups;
 pub mod divergence;
 pub mod requirements;
+pub mod sentences;
 pub mod succession;

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::{REPLICATION_PASSWORD, merge};
 use matriarch_chaos::{ClusterNode, Spec, StandingCluster, until};
+use matriarch_core::Reason;
 use serde_json::{Value, json};
+
+use crate::common::sentences::has_sentence;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -68,7 +71,7 @@ async fn one_node_initialises_and_the_others_clone_it() {
 async fn a_start_logs_no_line_twice() {
     let cluster = LIKE_PATRONI.lend().await.unwrap();
     // One node may have to wait for a slow store.
-    let unread = |node: &ClusterNode| node.whole_log().contains("nothing has been read from it yet");
+    let unread = |node: &ClusterNode| has_sentence(&node.whole_log(), &Reason::StoreNeverSeen);
     assert!(cluster.nodes.iter().filter(|node| unread(node)).count() <= 1, "{}", cluster.report());
     for node in &cluster.nodes {
         let settled = async || Ok(Some(node.whole_log()).filter(|log| log.contains("no action. I am")));

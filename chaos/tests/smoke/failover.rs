@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
+use crate::common::sentences::{FENCER_KILLED, rewind_lines};
 use crate::common::succession::{ended_before_another_began, last_on, wait_succeeded};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +55,7 @@ async fn a_frozen_daemon_is_fenced() {
     println!("{} led and took writes after {:?}", next.name, Moment::now().since(frozen));
     old.signal(Signal::CONT);
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    cluster.wait_log(old, "the fencer killed the instance", TIMEOUT).await.unwrap();
+    cluster.wait_log(old, &format!("{FENCER_KILLED} the instance"), TIMEOUT).await.unwrap();
     let log = old.log();
     let words: Vec<_> = log.lines().filter(|line| line.contains("fencer")).collect();
     println!("{}", words.join("\n"));
@@ -88,7 +89,7 @@ async fn a_switchover_to_a_candidate_loses_nothing_and_restarts_no_other_member(
     let verdict = workload.verdict(now.postgres).await.unwrap();
     assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
     assert_eq!(third.postmaster(), Some(untouched), "the third node was restarted");
-    assert!(!leader.log().contains("pg_rewind: "), "a switchover needs no rewind");
+    assert_eq!(rewind_lines(&leader.log()), 0, "a switchover needs no rewind");
 
     let cleared = until(TIMEOUT, "an empty request", async || {
         let failover = cluster.store.get(&cluster.key("failover")).await?;
