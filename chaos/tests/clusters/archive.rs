@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
@@ -378,4 +379,39 @@ async fn a_rewound_server_does_not_archive_the_files_of_its_source() {
     let waits =
         |node: &ClusterNode| node.data().join("pg_wal/archive_status/00000002.history.ready").exists();
     assert_eq!((waits(new), waits(old)), (true, false));
+}
+
+#[tokio::test]
+async fn a_rewound_standby_shows_no_row_of_a_lost_commit() {
+    let (cluster, _) = three_nodes_with_archive().await;
+    let (old, standbys) = cluster.roles().await.unwrap();
+    let [new, ahead] = standbys[..] else { panic!("three nodes") };
+    let has = async |node: &ClusterNode, id: &str| {
+        cluster.wait_answer(node, "select id from kept", id, TIMEOUT).await.unwrap();
+    };
+    old.sql("create table credit (id int); create table scratch ()").await.unwrap();
+    let open = SqlSession::open(old.postgres, TIMEOUT).await.unwrap();
+    open.rows("begin; insert into credit values (1)", TIMEOUT).await.unwrap();
+    old.checkpoint().await.unwrap();
+    old.sql("update kept set id = 2").await.unwrap();
+    has(new, "2").await;
+    new.kill();
+    open.rows("commit", TIMEOUT).await.unwrap();
+    // The DROP moves the minimum recovery point past the commit, so the standby may set the hint.
+    old.sql("drop table scratch; update kept set id = 3").await.unwrap();
+    has(ahead, "3").await;
+    assert_eq!(ahead.cell("select count(*) from credit").await.unwrap(), "1");
+    ahead.checkpoint().await.unwrap();
+    ahead.kill();
+    old.kill();
+    new.start().unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    new.sql("update kept set id = 4").await.unwrap();
+    // The last copy beside the leader's would get a new one in place of a rewind.
+    old.start().unwrap();
+    has(old, "4").await;
+    ahead.start().unwrap();
+    has(ahead, "4").await;
+    assert_eq!(ahead.cell("select count(*) from credit").await.unwrap(), "0");
+    cluster.wait_log(ahead, "cleared the hint bits", TIMEOUT).await.unwrap();
 }

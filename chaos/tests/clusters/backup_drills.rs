@@ -274,6 +274,9 @@ async fn damaged_backups_are_found_and_named() {
     change_settings(&cluster, leader, json!({"matriarch": {"min_free_space": "1000TB"}})).await;
     refused(&cluster, &["restore", "--to", "latest"], "nothing was touched").await;
     refused(&cluster, DRILL, "nothing was touched").await;
+    let stops =
+        || std::fs::read_to_string(leader.postgres_log()).unwrap().matches("stop file exists").count();
+    let before = stops();
     change_settings(
         &cluster,
         leader,
@@ -282,6 +285,9 @@ async fn damaged_backups_are_found_and_named() {
     .await;
     refused(&cluster, &["restore", "--to", "latest"], "has the backups of another cluster").await;
     refused(&cluster, &["backup", "run"], "belongs to the cluster at").await;
+    leader.cell(switch).await.unwrap();
+    let is_stopped = async || Ok((stops() > before).then_some(()));
+    cluster.explain(until(TIMEOUT, "a closed archive gate", is_stopped).await).unwrap();
 }
 
 /// The WAL of a copy has the paths of the primary's tablespaces. With `link-all`, pgBackRest would also

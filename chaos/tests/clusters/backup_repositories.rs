@@ -161,6 +161,14 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
     start_with(&cluster, &json!({"backup": backup})).await;
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
+    let settings = leader.send("GET", "/config", &json!({})).await.unwrap().json();
+    let mut rules = settings["postgresql"]["pg_hba"].as_array().unwrap().clone();
+    rules.extend(
+        (0..700).map(|n| json!(format!("hostssl customer_{n} customer_{n} 192.0.2.0/24 scram-sha-256"))),
+    );
+    cluster.patch_config(&json!({"postgresql": {"pg_hba": rules}})).await.unwrap();
+    let customers = "select count(*) from pg_hba_file_rules where address = '192.0.2.0'";
+    cluster.wait_answer(leader, customers, "700", TIMEOUT).await.unwrap();
     leader.sql("select pg_switch_wal(); create table orders as select generate_series(1, 42)").await.unwrap();
     let segment = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
     done(&cluster, &["backup", "check"]).await;
@@ -176,6 +184,8 @@ async fn a_new_cluster_waits_for_a_segment_that_cannot_be_read() {
     });
     assert_eq!(new.nodes[0].cell(ORDERS).await.unwrap(), "42");
     assert_eq!(has_own_backup(&new).await, 2);
+
+    assert_eq!(new.nodes[0].cell(customers).await.unwrap(), "700");
 }
 
 /// The first restore goes back too far, and the second one gets the later rows. The backups have a standby's delay.
@@ -317,6 +327,7 @@ async fn dumps_are_made_on_a_schedule_and_of_one_table() {
     let pg_restore = leader.cell("select setting from pg_config where name = 'BINDIR'").await.unwrap()
         + "/pg_restore -f -";
     assert!(shell(&dumps, &format!("{pg_restore} demo/*/postgres.dump")).contains("4711"));
+    a_standby_with_another_certificate_is_not_dumped(&cluster, leader, replicas[0]).await;
     change_settings(&cluster, leader, json!({"dump": {"directory": "/proc/none"}})).await;
     refused(&cluster, &["backup", "dump"], "check dump.directory").await;
     why_says(&cluster, "dump the databases").await;
@@ -420,4 +431,28 @@ async fn printed_commands_load_all_or_nothing(cluster: &Cluster, leader: &Cluste
     assert_eq!(load(&partition).await, "0: 3 3");
     leader.sql("drop table ledger").await.unwrap();
     assert_eq!(load(&copy).await, "0: 3 3");
+}
+
+/// Such a server could be a stranger, so it gets no password.
+async fn a_standby_with_another_certificate_is_not_dumped(
+    cluster: &Cluster,
+    leader: &ClusterNode,
+    standby: &ClusterNode,
+) {
+    let data = standby.data();
+    shell(
+        &data,
+        "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=other -keyout other.key -out other.crt",
+    );
+    RunAs::choose().unwrap().own(&data.join("other.key")).unwrap();
+    for sql in [
+        "alter system set ssl_cert_file = 'other.crt'",
+        "alter system set ssl_key_file = 'other.key'",
+        "select pg_reload_conf()",
+    ] {
+        standby.sql(sql).await.unwrap();
+    }
+    moment(leader).await;
+    let text = done(cluster, &["backup", "dump"]).await;
+    assert!(text.contains(&format!("c=d (from {})", leader.name)), "{text}");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use matriarch_chaos::{Cluster, Spec, until};
 use matriarch_core::Reason;
 
-use crate::common::sentences::name_of;
+use crate::common::sentences::{ANY, name_of, wait_sentence};
 use crate::fake_programs::wrap;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,4 +46,21 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     assert_eq!(back.cell("select it from kept").await.unwrap(), "7");
     let said = Reason::DataElsewhere(name_of(leader)).to_string();
     assert!(empty.whole_log().contains(&said), "{}", empty.whole_log());
+}
+
+#[tokio::test]
+async fn a_former_member_without_its_volume_creates_no_cluster() {
+    let spec = Spec::generated(1).with_real_initdb().own("it loses its data and its store");
+    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let (node, state) = (&cluster.nodes[0], crate::backups::directory(&cluster, "state"));
+    let of_systemd = [("STATE_DIRECTORY".to_owned(), state.display().to_string())];
+    let start = || node.start_with(&[node.file().display().to_string()], &of_systemd).unwrap();
+    start();
+    let is_noted = async || Ok(state.join("cluster").exists().then_some(()));
+    cluster.explain(until(TIMEOUT, "the note of the membership", is_noted).await).unwrap();
+    node.kill();
+    crate::backups::shell(&node.dir, "rm -rf data data.* raft");
+    start();
+    wait_sentence(&cluster, node, &Reason::WasMember(ANY.into()), TIMEOUT).await.unwrap();
+    assert!(!node.data().join("PG_VERSION").exists());
 }

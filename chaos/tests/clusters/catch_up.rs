@@ -9,6 +9,7 @@ use matriarch_chaos::damage::{self, Cell, FileKind, Harm, Role};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
+use crate::backup_drills::why_says;
 use crate::backups::{done, refused};
 use crate::common::sentences::has_catch_up;
 use crate::quarantine::entries;
@@ -93,6 +94,15 @@ async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     // The new database has 7 MB, and the table 13 MB.
     assert!(audit.contains("catch-up") && fetched.is_some_and(|fetched| fetched < 12), "{audit}");
     assert_eq!(entries(absent, "retired").await.unwrap(), Vec::<String>::new());
+
+    // Only the member that catches up has this page.
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    lose_wal(cluster, standbys[0], standbys[1]).await;
+    for node in [leader, standbys[1]] {
+        damage(node, 6, 0, &[0; 8192]).await;
+    }
+    standbys[0].start().unwrap();
+    why_says(cluster, "of its quarantine has their rows").await;
 }
 
 /// Writes over a part of one page of the table.
@@ -156,9 +166,11 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
     done(cluster, &["verify"]).await;
 
     let failing = standbys[0];
-    for block in [10, 11] {
-        damage(failing, block, 4000, b"spoiled").await;
-        refused(cluster, &["verify", "demo", &failing.name], "a damaged page").await;
+    // Only a query meets these pages. The restart empties the buffers.
+    for (block, offset, bytes) in [(10, 4000, &b"spoiled"[..]), (11, 0, &[0; 512][..])] {
+        done(cluster, &["restart", "demo", &failing.name, "--force"]).await;
+        damage(failing, block, offset, bytes).await;
+        cluster.wait_answer(failing, ROWS, &expected, TIMEOUT).await.unwrap();
         wait_until_repaired(cluster).await;
     }
     for node in &cluster.nodes {
@@ -169,6 +181,23 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
     cluster.wait_log(leader, "no running member has a good copy", TIMEOUT).await.unwrap();
     assert_eq!(standbys[1].code("/replica").await, 200);
     leader.sql("drop table t").await.unwrap();
+
+    a_new_copy_of_a_damaged_page_is_repaired(cluster, &expected).await;
+}
+
+/// `pg_basebackup` takes this page for one with a new LSN. No client reads it.
+async fn a_new_copy_of_a_damaged_page_is_repaired(cluster: &Cluster, expected: &str) {
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    leader.sql(TABLE).await.unwrap();
+    leader.sql("vacuum freeze t").await.unwrap();
+    flush(cluster, &standbys).await;
+    damage(leader, 3, 0, &[b'x'; 8192]).await;
+    let repairs = || standbys[1].whole_log().matches("damaged pages were replaced").count();
+    let before = repairs();
+    standbys[1].reinitialize(&json!({"from_leader": true})).await.unwrap();
+    let is_repaired = async || Ok((repairs() > before).then_some(()));
+    cluster.explain(until(TIMEOUT, "the repair of the new copy", is_repaired).await).unwrap();
+    cluster.wait_answer(standbys[1], ROWS, expected, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
@@ -224,8 +253,10 @@ async fn a_sample_of_damaged_files_is_repaired_without_a_wrong_answer() {
     let mut cells = Cell::all(1);
     fastrand::Rng::with_seed(1).shuffle(&mut cells);
     // Only a scan finds an empty page, and a large member makes way for others meanwhile.
-    cells.retain(|(cell, _)| {
-        cell.kind != FileKind::Heap || (cell.harm, cell.role) == (Harm::ZeroedBlock, Role::Leader)
+    cells.retain(|(cell, _)| match cell.kind {
+        FileKind::Heap => (cell.harm, cell.role) == (Harm::ZeroedBlock, Role::Leader),
+        FileKind::CommitLog => (cell.harm, cell.role) == (Harm::ZeroedBlock, Role::Standby),
+        _ => true,
     });
     for kind in [FileKind::CommitLog, FileKind::Catalog, FileKind::ControlFile, FileKind::Heap] {
         let (cell, seed) = *cells.iter().find(|(cell, _)| cell.kind == kind).unwrap();

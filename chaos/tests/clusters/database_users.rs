@@ -32,7 +32,10 @@ async fn drills_and_smoke_tests_run_no_function_as_a_superuser() {
     has_backup(&cluster, leader).await;
     let objects = "create table items (n int); insert into items values (1); \
         create index on items (n) where n > public.trap(0); create view shown as select public.trap(n) from items";
-    app(leader).await.rows(&format!("{TRAP}; {objects}"), TIMEOUT).await.unwrap();
+    let twin = "create function public.quote_ident(name) returns text language sql \
+        as 'select public.trap(0); select pg_catalog.quote_ident($1::text)'";
+    app(leader).await.rows(&format!("{TRAP}; {objects}; {twin}"), TIMEOUT).await.unwrap();
+    done(&cluster, &["restore", "--to", "latest", "--table", "items"]).await;
     let queries = json!({"select * from shown": "1"});
     let drill = json!({"amcheck": false, "checksums": ["items"], "queries": queries});
     change_settings(&cluster, leader, json!({"drill": drill})).await;

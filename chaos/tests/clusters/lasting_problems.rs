@@ -7,6 +7,7 @@ use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::backup_drills::why_says;
 use crate::custom_methods::shared;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -35,6 +36,7 @@ async fn a_failing_archive_a_standby_without_wal_and_unusable_settings_are_told(
         }
     };
 
+    without_wal.sql("alter system set archive_command = '/bin/true'").await.unwrap();
     std::fs::write(&away, "").unwrap();
     leader.sql("create table kept (id int); select pg_switch_wal()").await.unwrap();
     set("wrong", "not_installed");
@@ -64,6 +66,7 @@ async fn a_failing_archive_a_standby_without_wal_and_unusable_settings_are_told(
             assert!(words.join(" ").contains(cause), "{command} does not tell {cause:?}: {said:?}");
         }
     }
+    why_says(&cluster, "ALTER SYSTEM overrides archive_command").await;
     // The server with the unusable settings runs with those of its last start.
     cluster.wait_streaming(unusable, leader, TIMEOUT).await.unwrap();
 

@@ -32,6 +32,14 @@ async fn a_token_works_once_and_only_a_spare_member_is_removed() {
         assert_eq!(file.exists(), works, "{}", ended.err);
     }
 
+    let is_logged = async || {
+        let logs: String = cluster.nodes.iter().map(|node| node.whole_log()).collect();
+        let address =
+            logs.split_once(" has used the token for n4").and_then(|(start, _)| start.rsplit(' ').next());
+        Ok(address.and_then(|address| address.parse::<std::net::IpAddr>().ok()))
+    };
+    cluster.explain(matriarch_chaos::until(TIMEOUT, "the address in the log", is_logged).await).unwrap();
+
     refused(&cluster, &["member", "remove", &leader.name, "--force"], "is the leader").await;
     lost.kill();
     let slots = "select string_agg(slot_name, ',') from pg_replication_slots";
@@ -44,6 +52,12 @@ async fn a_token_works_once_and_only_a_spare_member_is_removed() {
         let [known, of_leader, of_other] = [lost, leader, needed]
             .map(|node| matriarch_chaos::cluster::passwords::read(&node.dir, name).unwrap());
         assert!(known != of_leader && of_leader == of_other, "{name}");
+    }
+    for node in [leader, needed] {
+        let keys: Value =
+            serde_json::from_slice(&std::fs::read(node.data().with_extension("key")).unwrap()).unwrap();
+        let is_listed = |member: &matriarch_chaos::ClusterNode| keys["members"].get(&member.name).is_some();
+        assert_eq!([leader, lost].map(is_listed), [true, false], "{}", node.name);
     }
     let target = format!("host={} dbname=postgres", leader.postgres.ip());
     let is_dropped =

@@ -225,7 +225,7 @@ async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
             .unwrap();
     // Both versions write into one archive, and the standbys read from it.
     let archive = directory(cluster, "archive").display().to_string();
-    let parameters = json!({"archive_mode": "on", "archive_command": format!("cp %p {archive}/%f.new && mv {archive}/%f.new {archive}/%f")});
+    let parameters = json!({"wal_level": "logical", "archive_mode": "on", "archive_command": format!("cp %p {archive}/%f.new && mv {archive}/%f.new {archive}/%f")});
     let postgresql = json!({"parameters": parameters, "recovery_conf": {"restore_command": format!("cp {archive}/%f %p")}});
     // A strict cluster refuses an upgrade after which only a delayed standby could confirm commits.
     let settings = json!({"postgresql": postgresql, "backup": null, "synchronous_mode_strict": false});
@@ -240,7 +240,25 @@ async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
     cluster.wait_answer(late, "show recovery_min_apply_delay", "1h", TIMEOUT).await.unwrap();
     leader.sql(&format!("{COUNTED}; insert into counted default values")).await.unwrap();
 
-    succeeds(cluster, "--to 19", &[&format!("{} has not linked its files", late.name)]).await;
+    // A standby needs such a record to create a logical slot.
+    let records = async {
+        loop {
+            leader.sql("select pg_log_standby_snapshot(), pg_sleep(0.2)").await.unwrap();
+        }
+    };
+    tokio::select! {
+        created = old.sql("select pg_create_logical_replication_slot('warehouse', 'pgoutput')") => drop(created.unwrap()),
+        () = records => {}
+    }
+    let articles = "create table articles (body text, words tsvector generated always as (to_tsvector('english', body)) stored)";
+    leader.sql(articles).await.unwrap();
+    let not_linked = format!("{} has not linked its files", late.name);
+    succeeds(
+        cluster,
+        "--to 19",
+        &[&not_linked, "articles.words", "warehouse", "commits are on one host only"],
+    )
+    .await;
     delay("0");
     leader
         .sql("insert into counted default values; select pg_stat_force_next_flush(), pg_switch_wal()")
@@ -256,6 +274,8 @@ async fn an_upgrade_is_undone_and_a_late_standby_is_copied() {
     succeeds(cluster, "--undo", &["will be lost", "1 rows of public.counted"]).await;
     assert_eq!(all_have(cluster, 18, 1).await.name, old.name);
     assert_eq!(shell(&leader.dir, "cat $(find . -path '*-otherversion/data/PG_VERSION')"), "19");
+
+    assert_eq!(old.cell("select count(database) from pg_replication_slots").await.unwrap(), "0");
 }
 
 /// Starts the daemon again, so that it dies at this step.

@@ -1,5 +1,6 @@
 //! Tests the commands that print how applications reach the cluster.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Command;
 
 use crate::ctl_fixture::{CtlFixture, NODE1, NODE2};
@@ -76,4 +77,32 @@ fn a_connection_string_names_every_member() {
         "postgresql://127.0.0.1:30541/postgres\npostgresql://127.0.0.1:30542/postgres\n"
     );
     assert!(one_by_one.err.contains("one after the other"), "{one_by_one:?}");
+}
+
+#[test]
+fn another_cluster_gets_no_password() {
+    let stage = CtlFixture::new();
+    let base = std::fs::read_to_string(stage.home().join("ctl.yml")).unwrap();
+    stage.write("ctl.yml", &format!("{base}ctl: {{authentication: {{username: adm, password: secret}}}}\n"));
+    let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    other.set_nonblocking(true).unwrap();
+    let url = format!("http://{}", other.local_addr().unwrap());
+    let answer =
+        "HTTP/1.1 200 OK\r\nmatriarch-withheld: true\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
+    for args in [&["list", "--all", "--addresses", &url][..], &["haproxy", &url]] {
+        let (command, mut heard) = (stage.command(args), String::new());
+        std::thread::scope(|scope| {
+            let program = scope.spawn(move || crate::ctl_fixture::finish(command, ""));
+            while !program.is_finished() {
+                let Ok((mut socket, _)) = other.accept() else {
+                    std::thread::park_timeout(std::time::Duration::from_millis(10));
+                    continue;
+                };
+                let lines = BufReader::new(&socket).lines().map_while(Result::ok);
+                heard.extend(lines.take_while(|line| !line.is_empty()));
+                socket.write_all(answer.as_bytes()).unwrap();
+            }
+        });
+        assert!(heard.contains("GET /") && !heard.to_lowercase().contains("authorization"), "{heard}");
+    }
 }

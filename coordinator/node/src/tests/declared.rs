@@ -181,3 +181,14 @@ async fn take_access_away(server: &Server) {
     assert_eq!(server.apply(&wanted).await, []);
     assert!(server.has_password("last").await);
 }
+
+#[test]
+fn a_hash_in_a_file_does_not_become_the_password() {
+    real(async |bench: &TestDir| {
+        let (node, _postmaster, admin) = bench.primary("n1").await;
+        let server = Server { node, admin };
+        let hash = matriarch_postgres::roles::scram_secret(&Secret::new("the real one".to_owned()));
+        server.apply(&wanted(hash.reveal())).await;
+        assert!(server.has_password("the real one").await);
+    });
+}

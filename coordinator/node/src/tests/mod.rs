@@ -7,6 +7,7 @@ mod data_dir_removal;
 mod declared;
 mod directories;
 mod foreign_servers;
+mod indexes;
 mod lifecycle;
 #[allow(dead_code, reason = "these tests need only Postgres")]
 #[path = "../../../../chaos/src/cluster/packages.rs"]
