@@ -16,6 +16,7 @@ use crate::quarantine::entries;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ROWS: &str = "select count(*) || ' ' || sum(hashtext(t::text)) from t";
+const REPLACED: &str = "damaged pages were replaced";
 const TABLE: &str = "create table t as select id, md5(id::text) as pad from generate_series(1, 200000) as id";
 
 async fn all_have_the_rows_of_the_leader(cluster: &Cluster) {
@@ -84,11 +85,10 @@ async fn a_standby_gets_lost_wal_from_another_member_or_catches_up_by_pages() {
     damage(leader, 3, 0, &[b'x'; 8192]).await;
     damage(leader, 4, 0, &[0; 8192]).await;
     absent.start().unwrap();
-    let replaced = "damaged pages were replaced";
-    cluster.wait_log(leader, &format!("of 2 {replaced}"), TIMEOUT).await.unwrap();
+    cluster.wait_log(leader, &format!("of 2 {REPLACED}"), TIMEOUT).await.unwrap();
     all_have_the_rows_of_the_leader(cluster).await;
     assert_eq!(absent.cell(ROWS).await.unwrap(), expected);
-    assert!(!absent.whole_log().contains(replaced), "{}", absent.log());
+    assert!(!absent.whole_log().contains(REPLACED), "{}", absent.log());
     let audit = done(cluster, &["audit", "-f", "json"]).await;
     let fetched = audit.split("done: ").find_map(|rest| rest.split_once(" of ")?.0.parse::<u32>().ok());
     // The new database has 7 MB, and the table 13 MB.
@@ -192,7 +192,7 @@ async fn a_new_copy_of_a_damaged_page_is_repaired(cluster: &Cluster, expected: &
     leader.sql("vacuum freeze t").await.unwrap();
     flush(cluster, &standbys).await;
     damage(leader, 3, 0, &[b'x'; 8192]).await;
-    let repairs = || standbys[1].whole_log().matches("damaged pages were replaced").count();
+    let repairs = || standbys[1].whole_log().matches(REPLACED).count();
     let before = repairs();
     standbys[1].reinitialize(&json!({"from_leader": true})).await.unwrap();
     let is_repaired = async || Ok((repairs() > before).then_some(()));

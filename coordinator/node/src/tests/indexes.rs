@@ -1,7 +1,8 @@
 //! Tests which indexes a major upgrade rebuilds.
 
+use matriarch_postgres::PostgresSession;
 use matriarch_postgres::indexes::Staleness;
-use matriarch_postgres::{PostgresSession, SessionTimeouts};
+use matriarch_postgres::query::SessionTimeouts;
 
 use super::{TestDir, real};
 

@@ -19,6 +19,7 @@ mod scheduled_jobs;
 mod status;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::os::unix::process::CommandExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
@@ -134,8 +135,10 @@ impl TestDir {
     /// Creates a cluster and starts it as a primary.
     pub async fn primary(&self, name: &str) -> (TestInstance, Postmaster, PostgresSession) {
         let node = self.node(name);
+        let mut paths = node.paths.clone();
+        paths.bin_names.insert("initdb".to_owned(), self.cached_initdb().display().to_string());
         initdb::initdb(
-            &node.paths,
+            &paths,
             &node.paths.data_dir,
             &matriarch_config::ToolArguments::default(),
             &node.login(),
@@ -145,6 +148,22 @@ impl TestDir {
         conf::write(&node.paths, &node.conf(None)).unwrap();
         let (postmaster, session) = node.start(StartRole::Primary).await;
         (node, postmaster, session)
+    }
+
+    /// Returns a program whose first call copies the result of an earlier `initdb`.
+    fn cached_initdb(&self) -> PathBuf {
+        let (dir, user) = (self.dir.join("cached"), rustix::process::geteuid().as_raw());
+        if std::fs::create_dir(&dir).is_ok() {
+            let cache = PathBuf::from(format!("/var/tmp/matriarch-initdb-{user}"));
+            std::fs::DirBuilder::new().mode(0o700).recursive(true).create(&cache).unwrap();
+            assert_eq!(cache.symlink_metadata().unwrap().uid(), user, "{}", cache.display());
+            symlink(cache, dir.join("cache")).unwrap();
+            symlink(packages::find_postgres().unwrap(), dir.join("programs")).unwrap();
+            std::fs::write(dir.join("text"), include_str!("../../../../chaos/src/cluster/cached-initdb"))
+                .unwrap();
+            install(&dir.join("text"), &dir.join("initdb"));
+        }
+        dir.join("initdb")
     }
 
     /// Clones a running instance and starts the copy as its standby.
