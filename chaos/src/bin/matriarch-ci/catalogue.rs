@@ -66,8 +66,9 @@ impl Catalogue {
         let (shown, mut optional): (Vec<Check>, Vec<Check>) =
             cluster_tests()?.into_iter().partition(is_guarantee);
         optional.extend(commands(seed, &std::fs::read_to_string("chaos/tests/pages/play.py")?));
+        // Its cluster can have eight hosts, and must recover in time. So it has the machine for itself.
         let random =
-            Check::command("random", &format!("{CHAOS} --random --duration 2m --seed {seed}"), 2, 180);
+            Check::command("random", &format!("{CHAOS} --random --duration 2m --seed {seed}"), 6, 180);
         let quick = vec![
             Check::command("style", ".ci/style", 2, 60),
             Check::command("cargo-test", "cargo test --no-fail-fast", 4, 400),
