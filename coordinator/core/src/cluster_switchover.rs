@@ -140,3 +140,36 @@ fn standby_wal_end(answers: &Answers, name: &str) -> Result<Lsn, String> {
         .and_then(|answer| answer.wal_end?.known())
         .ok_or_else(|| format!("{name} does not report where its WAL ends"))
 }
+
+#[cfg(test)]
+mod tests {
+    use matriarch_dcs::WalEnd;
+
+    use super::*;
+    use crate::sample;
+
+    #[test]
+    fn the_partner_needs_what_a_standby_has_flushed_and_not_replayed() {
+        let standby = |received, may_have_more| PeerAnswer {
+            replayed: Some(Lsn(100)),
+            wal_end: Some(WalEnd::of_standby(Lsn(received), Lsn(100), may_have_more)),
+            ..PeerAnswer::default()
+        };
+        let standbys = ["n2", "n3"].map(String::from).to_vec();
+        let duty = Duty::HandOver(ClusterSwitchover { primary: "n1".into(), standbys, ..Default::default() });
+        let step = |n3, partner_has| {
+            let answers = Answers {
+                now: sample::NOW,
+                members: [("n2".into(), standby(100, false)), ("n3".into(), n3)].into(),
+                has_partner_primary: false,
+                partner_wal_end: Lsn(partner_has),
+                offer: None,
+            };
+            let own = (&sample::name("n2"), &ClusterView::default(), &ClusterConfig::default());
+            duty.next_step(own, &answers, &mut None)
+        };
+        assert!(step(standby(200, false), 100).is_err());
+        assert!(step(standby(0, true), 200).is_err());
+        assert!(matches!(step(standby(200, false), 200), Ok(SwitchoverStep::Offer(Lsn(200), _))));
+    }
+}

@@ -283,3 +283,57 @@ fn obstacle_to_repair(seen: &Observation, primary: &PartnerPrimary, is_requested
     };
     Some(Reason::CannotRejoin(why))
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use matriarch_config::{ClusterConfig, Generations};
+    use matriarch_dcs::{StatusRecord, Timeline};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::sample;
+
+    fn with_answer(settings: &Value, state: PartnerState, generations: Generations) -> Observation {
+        let settings = ClusterConfig::from_document(settings).0;
+        let mut seen = sample::standby(settings, sample::view(StatusRecord::default()), Vec::new());
+        let (hosts, removed) = (Vec::new(), Vec::new());
+        seen.partner = Some(PartnerAnswer { asked: seen.now, state, generations, hosts, removed });
+        seen
+    }
+
+    #[test]
+    fn no_data_are_rewound_from_another_major_version() {
+        let settings = json!({"partner_cluster": {"host": "far"}, "standby_cluster": {"host": "far"}});
+        for other_version in [None, Some(17)] {
+            let switches = Vec::from([(Timeline(1), Lsn(50))]);
+            let primary = PartnerPrimary {
+                timeline: Timeline(2),
+                switches,
+                settled: true,
+                other_version,
+                oldest_wal: Lsn(0),
+            };
+            let mut seen = with_answer(&settings, PartnerState::Primary(primary), Generations::default());
+            (seen.postgres.process, seen.postgres.running) = (ProcessState::Gone, None);
+            // A first rewind passes the same obstacle.
+            seen.storage.data = DataDirState::Unfinished(Unfinished::Rewind);
+            let steps = repair(&seen, &Memory::default()).unwrap().steps;
+            let rewinds = steps.iter().any(|step| matches!(step, Step::Begin(Task::Rewind { .. })));
+            assert_eq!(rewinds, other_version.is_none());
+        }
+    }
+
+    #[test]
+    fn a_standby_of_the_promoted_partner_stops_the_primary() {
+        let later = Generations::read(&json!({"generations": [{"since": "west", "timeline": 5}]}));
+        let mut seen =
+            with_answer(&json!({"partner_cluster": {"host": "far"}}), PartnerState::Standby, later);
+        let (end, revision) = (seen.now + Duration::from_secs(9), matriarch_dcs::Revision(10));
+        seen.lease = Some(crate::observation::HeldLease { epoch: Epoch(6), revision, soft: end, hard: end });
+        seen.postgres.running.as_mut().unwrap().standby = None;
+        let goes_on = Decision::wait(&seen, Memory::default(), Reason::AskOthers);
+        assert!(check(&seen, Memory::default(), goes_on).steps.contains(&Step::FollowPartner));
+    }
+}

@@ -306,3 +306,17 @@ pub fn total_size(data_dir: &Path, changed_since: u64) -> io::Result<u64> {
     }
     Ok(total)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_medium_error_is_a_bad_sector_with_direct_reads_too() {
+        let is_bad = |code: Errno| is_bad_sector(&code.into());
+        assert_eq!(
+            [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::ACCESS].map(is_bad),
+            [true, true, true, false]
+        );
+    }
+}

@@ -498,5 +498,10 @@ mod tests {
         std::fs::remove_file(&link).unwrap();
         symlink(&place, &link).unwrap();
         assert!(server.keep_apart(in_backup()).unwrap_err().to_string().contains("has left a tablespace"));
+
+        // The size of the segments is not known here, so the copy has room for two of the largest.
+        server.write_settings(&[("work_mem", "4MB".to_owned())]).unwrap();
+        let conf = std::fs::read_to_string(copy.join(CONF)).unwrap();
+        assert!(conf.contains("min_wal_size = 2048MB\nmax_wal_size = 2048MB\n"), "{conf}");
     }
 }
