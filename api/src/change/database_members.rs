@@ -60,7 +60,7 @@ fn shrinks(before: usize, after: usize) -> bool {
 }
 
 /// Returns the first settings of the cluster, if they were generated without the list, strict mode is still as it was,
-/// and nobody has removed the list.
+/// and no operator has removed the list.
 async fn as_generated(dcs: &Dcs, view: &ClusterView) -> Result<Option<Value>, ChangeError> {
     let text = dcs.read_record(&matriarch_dcs::RecordKey::Changes).await?;
     let log = text.map_or_else(|| Some(ChangeLog::default()), |text| serde_json::from_str(&text).ok());

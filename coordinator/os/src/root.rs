@@ -1,7 +1,7 @@
 //! Keeps root's rights from the programs that `matriarch` starts.
 //!
-//! A node's file, an invitation and a repository name programs and their arguments. Whoever can write those must not
-//! become root. So every program is made by [`command`], and `chaos/tests/tidy.rs` refuses other ways.
+//! A node's file, an invitation and a repository name programs and their arguments. A user who can write those must
+//! not become root. So every program is made by [`command`], and `chaos/tests/tidy.rs` refuses other ways.
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt as _;

@@ -66,7 +66,7 @@ unsafe fn decode(call: *mut Call, original: Function, moves_slot: bool) -> Datum
     let result = unsafe {
         let given = (*call).upto_lsn;
         let asked = if given.is_null || given.value == 0 { u64::MAX } else { given.value };
-        // Nobody can skip changes that a slot has not passed. After a peek, the consumer may advance to any position.
+        // Changes are safe until the slot passes them. After a peek, the consumer may advance to any position.
         if let Some(limit) = wait_for_limit(asked, moves_slot && moved_slot::is_in_transaction()) {
             (*call).upto_lsn = Nullable { value: limit.min(asked), is_null: false };
         }
