@@ -116,7 +116,7 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
     assert!(said.err.contains("empties unlogged tables (public.staged in postgres)"), "{said:?}");
     cluster.wait_answer(second, "select count(*) from staged", "0", TIMEOUT).await.unwrap();
 
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap().sql("insert into staged values (1)").await.unwrap();
     let said = done(&cluster, &["restart", "demo", "--force", "--scheduled", "2h"]).await;
     assert!(said.contains("empties unlogged tables (public.staged in postgres)"), "{said}");
 }
