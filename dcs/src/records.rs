@@ -85,8 +85,15 @@ pub struct ClusterView {
 pub struct OverwriteLock {
     /// The member that may overwrite its data, or is not whole again yet.
     pub holder: Option<NodeName>,
+    /// True if the holder overwrites nothing: its old data stay intact, in place or in its quarantine.
+    pub keeps_data: bool,
     /// The mod revision; 0 if there is no record.
     pub revision: Revision,
+}
+
+impl OverwriteLock {
+    /// Follows the name in the record if the holder keeps its data. No name has a slash.
+    pub(crate) const KEEPS_DATA: &str = "/keeps-data";
 }
 
 /// A restore of the cluster to another time, or its undo.

@@ -16,6 +16,7 @@ impl World {
         &mut self,
         name: &NodeName,
         takes: bool,
+        keeps_data: bool,
         guard: Revision,
     ) -> Result<(), String> {
         let is_answered = self.asks(name, true)?;
@@ -23,7 +24,8 @@ impl World {
             return if takes { Err("another member was faster".into()) } else { Ok(()) };
         }
         let revision = self.store.commit();
-        self.store.records.overwrite_lock = OverwriteLock { holder: takes.then(|| name.clone()), revision };
+        self.store.records.overwrite_lock =
+            OverwriteLock { holder: takes.then(|| name.clone()), keeps_data, revision };
         if is_answered { Ok(()) } else { Err("the store did not answer in time".into()) }
     }
 

@@ -166,8 +166,10 @@ impl World {
             Step::WriteDatabaseMembers { names, guard } => {
                 self.write_database_members(name, names, *guard)?;
             }
-            Step::LockOverwrite { guard } => self.write_overwrite_lock(name, true, *guard)?,
-            Step::UnlockOverwrite { guard } => self.write_overwrite_lock(name, false, *guard)?,
+            Step::LockOverwrite { keeps_data, guard } => {
+                self.write_overwrite_lock(name, true, *keeps_data, *guard)?;
+            }
+            Step::UnlockOverwrite { guard } => self.write_overwrite_lock(name, false, false, *guard)?,
             Step::TerminateWalSenders(pids) => self.terminate_walsender(name, pids),
             Step::RequestPromises(names) => self.request_promises(name, names),
             Step::RequestVotes { names, epoch } => self.request_votes(name, names, *epoch),

@@ -138,7 +138,8 @@ pub fn check(seen: &Observation, mut decision: Decision) -> Decision {
         _ => None,
     });
     let Some((place, task)) = begun else { return unlock_if_done(seen, decision) };
-    let (view, holder) = (seen.view(), other_holder(seen, &decision.memory));
+    let view = seen.view();
+    let holder = other_holder(seen, &decision.memory).filter(|_| !may_take_over(seen, &view));
     // An interrupted repair has nothing left to give up. The standbys need their leader to become whole.
     let is_interrupted =
         matches!(seen.storage.data, DataDirState::Unfinished(Unfinished::Rewind | Unfinished::CatchUp));
@@ -159,9 +160,21 @@ pub fn check(seen: &Observation, mut decision: Decision) -> Decision {
     let has_given_up = decision.memory.overwrite.failures >= TRIES && !is_intact(seen);
     // The holder writes it again too, because its view may not show its own release yet.
     if holder.is_none() && !has_given_up {
-        decision.steps.insert(place, Step::LockOverwrite { guard: view.overwrite_lock.revision });
+        let keeps_data = effect(&task) == Some(Effect::Replaces) && is_intact(seen);
+        decision.steps.insert(place, Step::LockOverwrite { keeps_data, guard: view.overwrite_lock.revision });
     }
     decision
+}
+
+/// True if the leader has no standby, and the holder of the lock overwrites nothing. Its copy can take hours, and in
+/// strict mode no commit would end meanwhile.
+fn may_take_over(seen: &Observation, view: &ClusterView) -> bool {
+    let streams = seen.standby().is_some_and(|(_, standby)| standby.streaming);
+    let is_other =
+        |name: &NodeName| *name != seen.me.name && view.overwrite_lock.holder.as_ref() != Some(name);
+    view.overwrite_lock.keeps_data
+        && !streams
+        && !view.members.iter().any(|(name, member)| is_other(name) && member.is_streaming())
 }
 
 /// True if the task would overwrite the last copy, so that a new one must be made beside it.

@@ -148,6 +148,8 @@ pub enum Step {
     Unblock(Unblock),
     /// Take the lock for overwriting or replacing the local data.
     LockOverwrite {
+        /// True if the old data stay intact.
+        keeps_data: bool,
         /// The revision that its key must still have.
         guard: Revision,
     },

@@ -18,9 +18,11 @@ impl Dcs {
     pub async fn write_overwrite_lock(
         &self,
         holder: Option<&NodeName>,
+        keeps_data: bool,
         guard: Revision,
     ) -> Result<bool, StoreError> {
-        let value = holder.map(ToString::to_string).unwrap_or_default();
+        let suffix = if keeps_data { crate::OverwriteLock::KEEPS_DATA } else { "" };
+        let value = holder.map(|name| format!("{name}{suffix}")).unwrap_or_default();
         Ok(self.guarded_put(&RecordKey::OverwriteLock, value, guard).await?.is_some())
     }
 
@@ -64,6 +66,28 @@ impl Dcs {
             if watch.next().await?.events.iter().any(ended) {
                 return Ok(());
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{ClusterKeys, FaultQueue, MemoryStore};
+
+    #[tokio::test]
+    async fn the_overwrite_lock_is_read_as_it_was_written() {
+        let (keys, name) = (ClusterKeys::new("service", "main"), NodeName::new("n1").unwrap());
+        let dcs =
+            Dcs::in_faulty_memory(MemoryStore::new(), keys, Duration::from_secs(5), FaultQueue::default());
+        let mut guard = Revision::default();
+        for (holder, keeps_data) in [(Some(&name), true), (Some(&name), false), (None, false)] {
+            assert!(dcs.write_overwrite_lock(holder, keeps_data, guard).await.unwrap());
+            let lock = dcs.load().await.unwrap().overwrite_lock;
+            assert_eq!((lock.holder.as_ref(), lock.keeps_data), (holder, keeps_data));
+            guard = lock.revision;
         }
     }
 }

@@ -21,6 +21,12 @@ fn claim(value: &str) -> Timeline {
     Timeline(number.unwrap_or_default())
 }
 
+fn overwrite_lock(value: &str, revision: Revision) -> crate::OverwriteLock {
+    let keeper = value.strip_suffix(crate::OverwriteLock::KEEPS_DATA);
+    let holder = NodeName::new(keeper.unwrap_or(value)).ok();
+    crate::OverwriteLock { holder, keeps_data: keeper.is_some(), revision }
+}
+
 /// Reads the last restore from the list of all.
 fn last_restore(value: &str) -> Option<LastRestore> {
     let restores: Vec<Value> = serde_json::from_str(value).ok()?;
@@ -57,8 +63,7 @@ pub(crate) fn view<'a>(
                 | RecordKey::UnreadableChanges,
             ) => {}
             Some(RecordKey::OverwriteLock) => {
-                let (holder, revision) = (NodeName::new(value).ok(), Revision(record.modified));
-                view.overwrite_lock = crate::OverwriteLock { holder, revision };
+                view.overwrite_lock = overwrite_lock(value, Revision(record.modified));
             }
             Some(RecordKey::Restores) => view.last_restore = last_restore(value),
             Some(RecordKey::Upgrade) => view.upgrade = serde_json::from_str(value).ok(),

@@ -252,12 +252,17 @@ impl Node {
                 let log = |error: &anyhow::Error| tracing::warn!("this standby cannot vote: {error:#}");
                 self.postgres.final_status = status.inspect_err(log).ok();
             }
-            Step::LockOverwrite { guard } => {
-                let locked =
-                    self.store.dcs.write_overwrite_lock(Some(&self.config.settings.node.name), *guard);
+            Step::LockOverwrite { keeps_data, guard } => {
+                let locked = self.store.dcs.write_overwrite_lock(
+                    Some(&self.config.settings.node.name),
+                    *keeps_data,
+                    *guard,
+                );
                 anyhow::ensure!(locked.await?, "another member was faster: looking again");
             }
-            Step::UnlockOverwrite { guard } => drop(self.store.dcs.write_overwrite_lock(None, *guard).await?),
+            Step::UnlockOverwrite { guard } => {
+                self.store.dcs.write_overwrite_lock(None, false, *guard).await?;
+            }
             Step::Begin(task) => self.begin(task.clone()),
             Step::Cancel => self.cancel(),
             Step::CheckReinit(id) => self.begin_reinit_check(*id),
