@@ -11,6 +11,8 @@ use super::ChangeError;
 use super::check::settings_of;
 use crate::wall_clock;
 
+/// The sections that declare who has access to Postgres.
+const DECLARATIONS: [&str; 2] = ["roles", "databases"];
 /// The list keeps at most this many entries, and this many bytes of them.
 const MAX_ENTRIES: usize = 200;
 const MAX_BYTES: usize = 128 << 10;
@@ -76,6 +78,7 @@ impl ChangeLog {
     }
 
     /// Returns the settings before the change with this number. Those that only commands change stay as in `present`.
+    /// So do later declarations: an earlier one would give back access that was taken away since.
     ///
     /// # Errors
     /// If the list does not lead there.
@@ -92,7 +95,11 @@ impl ChangeLog {
             let Some(way_back) = way_back else {
                 anyhow::bail!("the settings before change {} are not on record", change.number)
             };
-            patch::merge(&mut settings, way_back);
+            let mut way_back = way_back.clone();
+            if let Some(sections) = way_back.as_object_mut().filter(|_| change.number > number) {
+                sections.retain(|key, _| !DECLARATIONS.contains(&key.as_str()));
+            }
+            patch::merge(&mut settings, &way_back);
         }
         for (key, _) in SET_BY_COMMANDS {
             patch::merge(&mut settings, &serde_json::json!({key: null}));
@@ -246,8 +253,8 @@ mod tests {
     #[tokio::test]
     async fn each_earlier_state_comes_back_also_across_a_write_of_another_program() {
         let states = [
-            json!({"ttl": 30, "roles": {"shop": {}}}),
-            json!({"ttl": 20, "roles": {"shop": {"password_file": "/p"}}, "pgbouncer": {"password": "hidden"}}),
+            json!({"ttl": 30, "slots": {"shop": {}}}),
+            json!({"ttl": 20, "slots": {"shop": {"type": "physical"}}, "pgbouncer": {"password": "hidden"}}),
             json!({"postgresql": {"pg_hba": ["host all all all ldap ldapbindpasswd=hidden", "local all all peer"]}}),
             json!({"postgresql": {"pg_hba": ["local all all peer"], "parameters": {"my.key": "hidden"}}}),
         ];
@@ -266,6 +273,20 @@ mod tests {
         }
         assert!(log.clone().settings_before(5, &states[3]).is_err());
         assert_eq!(log.settings_before(1, &json!({"pause": true})).unwrap()["pause"], true);
+    }
+
+    #[tokio::test]
+    async fn a_declaration_comes_back_only_if_its_own_removal_is_undone() {
+        let declared =
+            |ttl: u32| json!({"ttl": ttl, "roles": {"temp": {}}, "databases": {"shop": {"roles": ["temp"]}}});
+        let (_, dcs) = store(&declared(30));
+        let present = json!({"ttl": 20, "databases": {"shop": {"roles": []}}});
+        change(&dcs, &declared(20)).await;
+        change(&dcs, &present).await;
+        let log = ChangeLog::read(&dcs).await.unwrap();
+        let undone = |number| log.clone().settings_before(number, &present).unwrap();
+        assert_eq!(undone(1), json!({"ttl": 30, "databases": {"shop": {"roles": []}}}));
+        assert_eq!(undone(2), declared(20));
     }
 
     #[tokio::test]
