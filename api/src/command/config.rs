@@ -1,6 +1,7 @@
 //! The calls that change the settings, or ask about a change. Each checks that the user may make it.
 
 use http::Method;
+use matriarch_config::change::keep_database_members;
 use matriarch_config::patch::merge;
 use matriarch_config::{command_settings, public_settings};
 use matriarch_dcs::Revision;
@@ -46,6 +47,7 @@ pub static PUT_CONFIG: RestCall<SettingsDocument, SettingsDocument> = RestCall::
     |context, SettingsDocument(after)| {
         let (before, mut after) = (shared_settings(&context.node), Value::Object(after));
         public_settings::restore(&before, &mut after);
+        keep_database_members(&before, &mut after);
         permitted(context, &before, &after)?;
         Ok(RestCommand::ChangeSettings { by: context.author("PUT /config"), edit: Edit::Put(after) })
     },

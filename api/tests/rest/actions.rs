@@ -151,6 +151,18 @@ fn documents_reach_the_node_and_replies_come_back() {
     assert_eq!((command, text.as_str()), (RestCommand::Failsafe(json!({"name": "a"})), "Accepted"));
 }
 
+#[test]
+fn a_put_keeps_the_members_that_count_for_strict_mode() {
+    let mut served = RestFixture::plain();
+    let view = with_config(json!({"database_members": ["a", "b", "c"]}));
+    served.seen.send_replace(WatchedView { view: Some(view.into()), ..WatchedView::default() });
+    for body in [r#"{"ttl": 20}"#, r#"{"ttl": 20, "database_members": ["a"]}"#] {
+        let (command, ..) = exchange(&mut served, "PUT", "/config", body, CommandReply::text(409, ""));
+        let RestCommand::ChangeSettings { edit, .. } = command else { panic!("{command:?}") };
+        assert_eq!(edit, Edit::Put(json!({"ttl": 20, "database_members": ["a", "b", "c"]})));
+    }
+}
+
 /// P102: the position is sent in a header, and so is the data that only matriarch uses.
 #[test]
 fn failsafe_answers_carry_the_position_and_the_promise() {

@@ -29,6 +29,10 @@ const MAX_UNKNOWN: usize = 50;
 /// The most problems in one message.
 const MAX_NAMED: usize = 5;
 
+/// The warning for a copy that becomes the original.
+const STILL_OFF: &str = "the copy's subscriptions, foreign servers and jobs of pg_cron stay off: the log of its first \
+                         leader says how to allow them";
+
 const OF_TRANSACTIONS: [&str; 3] =
     ["transaction_isolation", "transaction_read_only", "transaction_deferrable"];
 
@@ -42,6 +46,16 @@ pub const SET_BY_COMMANDS: [(&str, &str); 7] = [
     ("cluster_switchover", "matriarchctl switchover --to-cluster"),
     ("generations", "matriarchctl promote-cluster"),
 ];
+
+/// Gives settings that come from a file or replace all others the present `database_members`. An older list, or none,
+/// would end strict mode.
+pub fn keep_database_members(present: &Value, new: &mut Value) {
+    if let Some(names) = present.get(crate::DATABASE_MEMBERS)
+        && let Some(settings) = new.as_object_mut()
+    {
+        settings.insert(crate::DATABASE_MEMBERS.to_owned(), names.clone());
+    }
+}
 
 /// Joins problems to one message.
 #[must_use]
@@ -135,6 +149,7 @@ pub fn warnings(before: &Value, after: &Value) -> Vec<String> {
                 found
                     .push(format!("without {}, each member keeps its {file}.conf as it is now", change.path));
             }
+            ["copy_of"] if is_empty => found.push(STILL_OFF.to_owned()),
             ["postgresql", "parameters", name] => {
                 let sections = after.get("postgresql").and_then(Value::as_object).into_iter().flatten();
                 for (section, all) in sections.filter(|(section, _)| section.starts_with("parameters_")) {

@@ -288,3 +288,10 @@ fn a_password_file_is_read_as_it_was_meant_or_refused() {
         assert_eq!(read(content), [None, None], "{content:?}");
     }
 }
+
+#[test]
+fn a_copy_that_becomes_the_original_hears_what_stays_off() {
+    let copy = json!({"copy_of": ["/backups main"]});
+    assert_eq!(warnings(&copy, &json!({})), [STILL_OFF]);
+    assert_eq!(warnings(&json!({}), &copy), [""; 0]);
+}

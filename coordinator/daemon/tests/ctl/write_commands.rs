@@ -104,6 +104,25 @@ fn edit_config_takes_files() {
     assert_eq!(config(&mut stage), json!({"ttl": 40, "loop_wait": 5}));
 }
 
+#[test]
+fn no_file_changes_the_members_that_count_for_strict_mode() {
+    let mut stage = CtlFixture::new();
+    stage.put("config", r#"{"ttl": 30, "database_members": ["n1", "n2", "n3"]}"#);
+    let files = [
+        ("--replace", 31, ""),
+        ("--replace", 32, "database_members: [n1]"),
+        ("--apply", 33, "database_members: [n1]"),
+    ];
+    for (option, ttl, list) in files {
+        let done = stage.typed(&["edit-config", "--force", option, "-"], &format!("ttl: {ttl}\n{list}\n"));
+        assert_eq!(
+            config(&mut stage),
+            json!({"ttl": ttl, "database_members": ["n1", "n2", "n3"]}),
+            "{done:?}"
+        );
+    }
+}
+
 /// P175: without options, an editor opens.
 #[test]
 fn edit_config_opens_the_editor() {

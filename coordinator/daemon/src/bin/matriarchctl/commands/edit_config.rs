@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use matriarch_api::change::log::ChangeLog;
 use matriarch_api::change::{IfIgnored, check};
-use matriarch_config::change::edit;
+use matriarch_config::change::{edit, keep_database_members};
 use matriarch_config::{patch, text_file, yaml};
 use serde_json::{Map, Value};
 
@@ -103,6 +103,7 @@ fn changed(before: &Value, args: &EditConfigArgs) -> anyhow::Result<Option<Value
         patch::merge(&mut document, &read_file(file)?);
         after = Some(document);
     }
+    after.iter_mut().for_each(|document| keep_database_members(before, document));
     let parameters = args.pg.iter().map(|pair| format!("postgresql.parameters.{}", pair.trim_start()));
     for pair in args.set.iter().cloned().chain(parameters) {
         let Some((path, text)) = pair.split_once('=') else {
