@@ -63,7 +63,9 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     first.start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 
+    leader.sql("create role intern; grant select on writes to intern").await.unwrap();
     let before = moment(leader).await;
+    leader.sql("revoke select on writes from intern").await.unwrap();
     leader.sql("drop table orders; create table later as select 7 as id").await.unwrap();
     // This backup is the newest, and on the timeline that the cluster will leave.
     done(&cluster, &["backup", "run", "--incremental"]).await;
@@ -74,7 +76,8 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     assert_eq!(leader.cell("select id from later").await.unwrap(), "7", "the cluster goes on");
     workload.stop().await;
     let written = leader.cell("select count(*) from writes").await.unwrap();
-    refused(&cluster, &["restore", "--accept"], "keeps them in its quarantine").await;
+    let question = refused(&cluster, &["restore", "--accept"], "keeps them in its quarantine").await;
+    assert!(question.contains("for these roles: intern in postgres."), "{question}");
     done(&cluster, &["restore", "--accept", "--force"]).await;
     assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
     leader.sql("insert into orders values (43)").await.unwrap();

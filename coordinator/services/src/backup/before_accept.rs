@@ -2,17 +2,32 @@
 //! of the rest.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use matriarch_config::Secret;
 use matriarch_member::restores::{disable_subscriptions, own_roles};
 use matriarch_member::settings::Settings;
 use matriarch_postgres::query::PostgresSession;
+use matriarch_postgres::upgrade::in_each_database;
 use matriarch_postgres::{ConnectTarget, initdb, subscriptions};
 
 use super::archiver::LONG_TIMEOUTS;
 
 /// How many names a sentence has, at most.
 const MAX_NAMES: usize = 30;
+
+/// A restore must not wait for a database that is locked or damaged.
+const PRIVILEGES_TIMEOUT: Duration = Duration::from_secs(20);
+/// A hash of the privileges of each role in one database. A function without any is open to all roles.
+const PRIVILEGES: &str = "WITH lists (id, acl) AS (
+        SELECT oid, datacl FROM pg_database WHERE datname = current_database()
+        UNION ALL SELECT oid, nspacl FROM pg_namespace UNION ALL SELECT oid, relacl FROM pg_class
+        UNION ALL SELECT attrelid, attacl FROM pg_attribute WHERE attacl IS NOT NULL
+        UNION ALL SELECT oid, proacl FROM pg_proc),
+    grants AS (SELECT id, grantee, privilege_type FROM lists, aclexplode(acl) WHERE grantee <> grantor
+        UNION ALL SELECT oid, 0, 'none' FROM pg_proc WHERE proacl IS NOT NULL)
+    SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE pg_get_userbyid(grantee) END, sum(hashtext(id || privilege_type))
+    FROM grants GROUP BY grantee";
 
 async fn sessions(settings: &Settings, copy: &ConnectTarget) -> anyhow::Result<[PostgresSession; 2]> {
     Ok([
@@ -21,8 +36,24 @@ async fn sessions(settings: &Settings, copy: &ConnectTarget) -> anyhow::Result<[
     ])
 }
 
-/// Returns a sentence each for the roles that differ in the copy, its subscriptions, and the logical slots.
+/// Returns the roles whose privileges differ in a database that both servers have, each with that database.
+async fn other_privileges(live: &ConnectTarget, copy: &ConnectTarget) -> anyhow::Result<Vec<String>> {
+    let now = BTreeSet::from_iter(in_each_database::<2>(live, PRIVILEGES).await?);
+    let then = BTreeSet::from_iter(in_each_database::<2>(copy, PRIVILEGES).await?);
+    let in_both = |name: &String| [&now, &then].iter().all(|all| all.iter().any(|(other, _)| other == name));
+    let differing = now.symmetric_difference(&then).filter(|(database, _)| in_both(database));
+    let names: BTreeSet<String> =
+        differing.map(|(database, [role, _])| format!("{role} in {database}")).collect();
+    Ok(Vec::from_iter(names))
+}
+
+/// Returns a sentence each for the roles and privileges that differ in the copy, its subscriptions, and the logical
+/// slots.
 pub(super) async fn describe(settings: &Settings, copy: &ConnectTarget) -> anyhow::Result<Vec<String>> {
+    let compared = tokio::time::timeout(PRIVILEGES_TIMEOUT, other_privileges(&settings.local(), copy)).await;
+    let privileges = compared
+        .unwrap_or_else(|late| Err(late.into()))
+        .unwrap_or_else(|error| vec![format!("unknown, because they could not be compared ({error:#})")]);
     let [live, copy] = sessions(settings, copy).await?;
     let sql = format!(
         "SELECT rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication, rolbypassrls, \
@@ -43,6 +74,7 @@ pub(super) async fn describe(settings: &Settings, copy: &ConnectTarget) -> anyho
             "These roles revert to their old passwords and privileges, or did not exist then",
             Vec::from_iter(roles),
         ),
+        ("GRANT and REVOKE are taken back for these roles", privileges),
         (
             "These subscriptions are disabled, because they would skip the later rows",
             subscriptions::enabled(&copy).await?,
