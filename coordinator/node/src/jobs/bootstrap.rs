@@ -195,8 +195,9 @@ pub async fn recover(context: &JobContext, epoch: Epoch) -> anyhow::Result<()> {
             ("recovery_min_apply_delay".to_owned(), "0".to_owned()),
         ];
         overrides.extend(without_target.clone());
-        // A scheduler would begin at the end of the recovery. A readable standby needs the workers of its primary.
-        overrides.extend((is_copy && !pauses).then(|| ("max_worker_processes".to_owned(), "0".to_owned())));
+        // A scheduler would begin at the end of the recovery, and could miss the shutdown that follows at once.
+        // A readable standby needs the workers of its primary.
+        overrides.extend((!pauses).then(|| ("max_worker_processes".to_owned(), "0".to_owned())));
         let mut sockets = ".".to_owned();
         if pauses {
             // A readable standby needs settings at least as large as the old primary's. Replace

@@ -353,8 +353,7 @@ pub(super) async fn stop_restored(context: &JobContext, postmaster: &Postmaster)
     let shutdown =
         start_stop::stop(&context.settings.paths, postmaster, ShutdownMode::Fast, stop_timeout(context))
             .await?;
-    anyhow::ensure!(shutdown.killed.is_none(), "the restored server had to be killed: {:?}", shutdown.killed);
-    Ok(())
+    shutdown.killed.map_or(Ok(()), |why| Err(anyhow::anyhow!("the restored server had to be killed: {why}")))
 }
 
 /// Stops the server. At the deadline, kills all processes of the instance.
