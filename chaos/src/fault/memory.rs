@@ -22,13 +22,16 @@ pub async fn limit(faulted: &FaultedCluster, index: u8, mebibytes: u8) -> anyhow
     let group = LimitedCgroup::of(&faulted.cluster, faulted.node(index)?, &["memory"], &limits);
     let group = group.context("no control group can limit the memory here")?;
     let refused = || group.count("memory.failcnt", "") + group.count("memory.events", "max ");
+    let (node, too_much) = (faulted.node(index)?, format!("select length(repeat('x', {mebibytes} << 21))"));
     let noticed = async {
         while refused() == 0 {
+            // Clients with little work need no new memory.
+            let _may_be_killed = node.sql(&too_much).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let name = &faulted.node(index)?.name;
-    let in_time = tokio::time::timeout(TIMEOUT, noticed).await.is_ok();
+    let name = &node.name;
+    let in_time = tokio::time::timeout(TIMEOUT, noticed).await.is_ok() || refused() > 0;
     anyhow::ensure!(
         in_time,
         "{name} was to have {mebibytes} MiB more and no more, and never wanted that much"

@@ -287,7 +287,7 @@ impl Fault {
             self,
             Self::HostDies
                 | Self::PowerCut
-                | Self::Kill(NodeProcess::Daemon | NodeProcess::DaemonAndFencer)
+                | Self::Kill(NodeProcess::Daemon | NodeProcess::DaemonAndFencer | NodeProcess::CloningDaemon)
                 | Self::Operator(OperatorAction::RestartStorm | OperatorAction::PromoteAndRemake)
         )
     }

@@ -47,6 +47,8 @@ pub enum NodeProcess {
     Walreceiver,
     /// `pg_basebackup`. The fault first requests a reinitialization.
     Basebackup,
+    /// The daemon, as soon as `pg_basebackup` runs. The fault first requests a reinitialization.
+    CloningDaemon,
     /// `pg_rewind`, as soon as it runs.
     Rewind,
     /// The leader of the etcd cluster.
@@ -70,13 +72,14 @@ impl NodeProcess {
             Self::Walsender => titled(node, |title| title.contains("walsender")),
             Self::Walreceiver => titled(node, |title| title.contains("walreceiver")),
             Self::Basebackup => child(node, "pg_basebackup").into_iter().collect(),
+            Self::CloningDaemon => child(node, "pg_basebackup").and(node.pid()).into_iter().collect(),
             Self::Rewind => child(node, "pg_rewind").into_iter().collect(),
             Self::StoreMember => Vec::new(),
         }
     }
 
     fn is_short_lived(self) -> bool {
-        matches!(self, Self::Basebackup | Self::Rewind)
+        matches!(self, Self::Basebackup | Self::CloningDaemon | Self::Rewind)
     }
 }
 
@@ -150,7 +153,7 @@ pub async fn kill(
         return super::store::kill_leader(faulted).await;
     }
     let node = faulted.node(index)?;
-    if part == NodeProcess::Basebackup {
+    if matches!(part, NodeProcess::Basebackup | NodeProcess::CloningDaemon) {
         let answer = node.send("POST", "/reinitialize", &json!({"force": true})).await?;
         anyhow::ensure!(answer.status < 300, "{} refuses to be made anew: {}", node.name, answer.body);
     }
@@ -164,7 +167,7 @@ pub async fn kill(
         _ => pids.into_iter().take(1).collect(),
     };
     match part {
-        NodeProcess::Daemon => node.kill_coordinator(),
+        NodeProcess::Daemon | NodeProcess::CloningDaemon => node.kill_coordinator(),
         _ => victims.iter().for_each(|pid| process::signal(*pid, Signal::KILL)),
     }
     let gone = until(EFFECT_TIMEOUT, "the end of what was killed", async || {
@@ -175,7 +178,9 @@ pub async fn kill(
     gone.await.with_context(|| format!("SIGKILL of {part:?} on {} did not take", node.name))?;
     let words = format!("{} of {} killed ({victims:?} is gone)", in_words(part), node.name);
     let undo = match part {
-        NodeProcess::Daemon | NodeProcess::DaemonAndFencer => FaultRepair::Start(vec![index]),
+        NodeProcess::Daemon | NodeProcess::DaemonAndFencer | NodeProcess::CloningDaemon => {
+            FaultRepair::Start(vec![index])
+        }
         _ => FaultRepair::None,
     };
     Ok(InjectedFault::hit(index, words, undo))
@@ -297,6 +302,7 @@ fn in_words(part: NodeProcess) -> &'static str {
         NodeProcess::Walsender => "a walsender",
         NodeProcess::Walreceiver => "the walreceiver",
         NodeProcess::Basebackup => "pg_basebackup",
+        NodeProcess::CloningDaemon => "the cloning daemon",
         NodeProcess::Rewind => "pg_rewind",
         NodeProcess::StoreMember => "a member of the store",
     }

@@ -1,6 +1,6 @@
 //! Scenarios in which single processes are killed, frozen or short of CPU or memory.
 
-use crate::fault::{Fault, FaultTarget, NodeProcess, OperatorAction, Partition};
+use crate::fault::{Fault, FaultTarget, NodeProcess, Partition};
 use crate::scenarios::Scenario;
 
 /// Every scenario of this kind.
@@ -50,8 +50,7 @@ pub fn all() -> Vec<Scenario> {
         of("basebackup-killed", "pg_basebackup is killed in the middle of a clone.", &[20])
             .at_once(1_000, FaultTarget::Replica, Kill(NodeProcess::Basebackup)),
         of("clone-daemon-killed", "The daemon dies while it clones: the half directory is neither started nor a candidate.", &[20])
-            .at_once(2_000, FaultTarget::Replica, Fault::Operator(OperatorAction::Reinitialize))
-            .then(150, 2_000, FaultTarget::Same, Kill(NodeProcess::Daemon)),
+            .at_once(3_000, FaultTarget::Replica, Kill(NodeProcess::CloningDaemon)),
         of("rewind-killed", "An old leader with WAL that no other member has returns, and its pg_rewind is killed.", &[15, 19])
             .lossy()
             .at_once(6_000, FaultTarget::Leader, Freeze(NodeProcess::Walsender))
