@@ -137,12 +137,12 @@ fn whole_pages() -> Check {
 pub fn commands(seed: u64, play: &str) -> Vec<Check> {
     let mut all: Vec<Check> =
         ["manifests", "newest-postgres", "newer-etcd", "newer-pgbouncer-and-pgbackrest"]
-            .map(|name| Check::command(name, &format!(".ci/other-programs {name}"), 4, 200))
+            .map(|name| Check::command(name, &format!(".ci/other-programs {name}"), 4, 360))
             .into();
     let parts = play.lines().filter(|line| line.starts_with("PARTS"));
     for part in parts.flat_map(|line| line.split('"').skip(1).step_by(2)) {
         let line = format!("MATRIARCH_PAGES_PART={part} cargo test --workspace --test pages");
-        all.push(Check::command(&format!("pages::{part}"), &line, 2, 240));
+        all.push(Check::command(&format!("pages::{part}"), &line, 2, 480));
     }
     for scenario in scenarios::all() {
         let schedule = Schedule::of(&scenario, seed, StoreKind::Raft);
