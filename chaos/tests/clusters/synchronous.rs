@@ -100,15 +100,15 @@ async fn the_synchronous_standby_leads_after_every_leader_without_loss() {
         // The leader may choose another standby if one is slow.
         let same = until(TIMEOUT, "the same standby in Postgres and in the record", async || {
             let shown = leader.cell("show synchronous_standby_names").await?;
-            Ok(record(&cluster).await?.filter(|(.., names)| *names == [shown]).map(drop))
+            Ok(record(&cluster).await?.filter(|(.., names)| *names == [shown.as_str()]).map(|_| shown))
         });
-        cluster.explain(same.await).unwrap();
-        // The record is read while the daemon is frozen: it may choose another standby, and so does the next leader.
-        leader.signal(Signal::STOP);
-        let (.., standbys) = record(&cluster).await.unwrap().unwrap();
+        let standby = cluster.explain(same.await).unwrap();
         leader.kill();
+        // It may have done so just now. The record cannot show that, because the next leader writes its own at once.
+        let conf = std::fs::read_to_string(leader.data().join("postgresql.conf")).unwrap();
+        let last = conf.lines().find(|line| line.starts_with("synchronous_standby_names")).unwrap();
         let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-        assert_eq!([next.name.as_str()], standbys[..], "{}", cluster.report());
+        assert!(next.name == standby || last.contains(&next.name), "{standby}, {last}\n{}", cluster.report());
         cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
         leader.start().unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
