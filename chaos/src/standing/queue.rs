@@ -6,8 +6,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::cluster::test_slot::TestSlot;
 
-/// The number of clusters of one kind at a time.
-const CLUSTERS: usize = 2;
+/// A kind has one cluster at a time, and one more if this many tests wait for it.
+const CROWD: usize = 20;
 
 /// The queue for clusters of the type `C`.
 #[derive(Debug)]
@@ -19,6 +19,7 @@ pub(super) struct Queue<C> {
 #[derive(Debug)]
 struct QueueState<C> {
     waiting: usize,
+    has_second_cluster: bool,
     /// What ended tests have left. There is a waiting test for each.
     passed_on: Vec<(TestSlot, Option<C>)>,
 }
@@ -34,13 +35,13 @@ pub(super) struct Turn<C: 'static> {
 
 impl<C> Queue<C> {
     pub const fn new() -> Self {
-        let state = QueueState { waiting: 0, passed_on: Vec::new() };
-        Self { turns: Semaphore::const_new(CLUSTERS), state: Mutex::new(state) }
+        let state = QueueState { waiting: 0, has_second_cluster: false, passed_on: Vec::new() };
+        Self { turns: Semaphore::const_new(1), state: Mutex::new(state) }
     }
 
     /// Waits for a turn. Without the cluster of an earlier test, the caller builds one.
     pub async fn wait(&'static self) -> anyhow::Result<(Turn<C>, Option<C>)> {
-        self.state().waiting += 1;
+        self.join();
         let permit = self.turns.acquire().await?;
         let passed_on = {
             let mut state = self.state();
@@ -52,6 +53,15 @@ impl<C> Queue<C> {
             None => (TestSlot::wait().await?, None),
         };
         Ok((Turn { queue: self, slot, cluster: None, _permit: permit }, cluster))
+    }
+
+    fn join(&self) {
+        let mut state = self.state();
+        state.waiting += 1;
+        if state.waiting >= CROWD && !state.has_second_cluster {
+            state.has_second_cluster = true;
+            self.turns.add_permits(1);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState<C>> {
