@@ -18,7 +18,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::spec::{HaProgram, Spec, StoreSpec};
 use crate::cluster::wait::until;
 use crate::fault::{self, FaultedCluster, InjectedFault, ScheduledFault};
-use crate::run::application::add_database;
+use crate::run::application;
 use crate::run::environment::{self, MachineFeatures};
 use crate::workload::uri::PrintedUri;
 
@@ -87,7 +87,9 @@ pub(super) async fn play(args: &BenchArgs) -> anyhow::Result<()> {
         faulted.start(&faulted.all())?;
         let (cluster, leader) = (&faulted.cluster, faulted.cluster.wait_healthy(TIMEOUT).await?);
         let uri = match program {
-            HaProgram::Matriarch => add_database(&faulted).await?,
+            HaProgram::Matriarch => {
+                application::begin(&faulted, &application::add_database(&faulted).await?).await?
+            }
             HaProgram::Patroni => PrintedUri::without_tls(&cluster.servers())?,
         };
         uri.connect().await?.sql.rows("create table beats (id bigserial)", TIMEOUT).await?;

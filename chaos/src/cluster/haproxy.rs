@@ -14,6 +14,9 @@ use crate::cluster::user::RunAs;
 pub enum HaproxyTimes {
     /// Those of `matriarchctl haproxy`: a check every 100 ms.
     Fast,
+    /// The same with a fifth of the checks.
+    #[value(skip)]
+    Light,
     /// Those of the example of Patroni: a check every 3 s.
     Usual,
 }
@@ -58,6 +61,7 @@ impl Haproxy {
 pub(super) fn configuration(times: HaproxyTimes, nodes: u8, net: &Subnet) -> String {
     let (connect, check, retries, checks) = match times {
         HaproxyTimes::Fast => ("2s", "2s", 0, "inter 100ms fall 1 rise 1"),
+        HaproxyTimes::Light => ("2s", "2s", 0, "inter 500ms fall 1 rise 1"),
         HaproxyTimes::Usual => ("4s", "5s", 2, "inter 3s fall 3 rise 2"),
     };
     let front = net.address(5);

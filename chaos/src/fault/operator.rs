@@ -30,9 +30,7 @@ pub const MOVED_ASIDE: &str = "looked-at-";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperatorAction {
-    /// `select pg_promote()` on a replica.
-    Promote,
-    /// The same. Afterwards the operator reinitializes the node, as its message asks.
+    /// `select pg_promote()` on a replica. Afterwards the operator reinitializes the node, as its message asks.
     PromoteAndRemake,
     /// `pg_ctl stop -m fast`.
     StopPostgres,
@@ -79,10 +77,7 @@ pub async fn act(
 ) -> anyhow::Result<InjectedFault> {
     let node = faulted.node(index)?;
     match act {
-        OperatorAction::Promote => promote(index, node, FaultRepair::None).await,
-        OperatorAction::PromoteAndRemake => {
-            promote(index, node, FaultRepair::Operator(OperatorCleanup::Remake(index))).await
-        }
+        OperatorAction::PromoteAndRemake => promote(index, node).await,
         OperatorAction::StopPostgres => stop_postgres(faulted, index, node).await,
         OperatorAction::RemoveData => remove_data(index, node).await,
         OperatorAction::SecondNode => second_node(faulted, index, node).await,
@@ -114,7 +109,7 @@ pub async fn act(
     }
 }
 
-async fn promote(index: u8, node: &ClusterNode, undo: FaultRepair) -> anyhow::Result<InjectedFault> {
+async fn promote(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     anyhow::ensure!(node.cell("select pg_is_in_recovery()").await? == "t", "{} is not a replica", node.name);
     let log = node.data().join("postmaster.pid");
     let before = std::fs::read_to_string(&log).unwrap_or_default();
@@ -128,6 +123,7 @@ async fn promote(index: u8, node: &ClusterNode, undo: FaultRepair) -> anyhow::Re
     effect
         .await
         .with_context(|| format!("pg_promote() on {} answered {answer}, and nothing happened", node.name))?;
+    let undo = FaultRepair::Operator(OperatorCleanup::Remake(index));
     Ok(InjectedFault::hit(index, format!("an operator ran pg_promote() on {}", node.name), undo))
 }
 
@@ -317,8 +313,13 @@ async fn restart_in_turn(
 /// acknowledged data may be lost, the operator moves the data directory aside. Then the node clones
 /// itself.
 async fn reinitialize_if_needed(faulted: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
-    if node.code("/replica").await == 200 {
+    if node.code("/primary").await == 200 {
         return Ok(Some(()));
+    }
+    if node.code("/replica").await == 200 {
+        // A standby learns that it has diverged only from a leader.
+        let streams = "select exists (select from pg_stat_wal_receiver where status = 'streaming')";
+        return Ok((node.cell(streams).await? == "t").then_some(()));
     }
     let answer = node.send("POST", "/reinitialize", &json!({})).await?;
     if answer.body.contains("acknowledged_data_at_risk") {

@@ -9,18 +9,24 @@ use crate::fault::FaultedCluster;
 use crate::workload::append;
 use crate::workload::uri::PrintedUri;
 
-/// Runs `database add`, creates the table, and returns the URI that was printed.
+/// Runs `database add`, and returns the URI that was printed.
 ///
 /// # Errors
-/// If the command fails, or its URI does not lead to the primary.
-pub async fn add_database(faulted: &FaultedCluster) -> anyhow::Result<PrintedUri> {
+/// If the command fails.
+pub async fn add_database(faulted: &FaultedCluster) -> anyhow::Result<String> {
     copy_authority(faulted).await?;
     let mut add = CommandLine::ctl(0, &format!("database add {} --ca-file", append::DATABASE));
     add.args.push(authority(faulted).display().to_string());
-    let printed = add.succeed(faulted).await?;
+    Ok(add.succeed(faulted).await?.trim().to_owned())
+}
+
+/// Reads the printed URI, and creates an empty table through it.
+///
+/// # Errors
+/// If the URI does not lead to the primary.
+pub async fn begin(faulted: &FaultedCluster, printed: &str) -> anyhow::Result<PrintedUri> {
     let later = faulted.vacant().map(|node| faulted.node(node)).transpose()?.map(|node| node.postgres.ip());
-    let uri =
-        PrintedUri::parse(printed.trim(), later).with_context(|| format!("read the output of {add}"))?;
+    let uri = PrintedUri::parse(printed, later).context("read the output of database add")?;
     append::create_table(&uri).await?;
     Ok(uri)
 }

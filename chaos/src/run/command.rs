@@ -203,7 +203,7 @@ fn read_schedule(file: &Path) -> anyhow::Result<Schedule> {
 
 /// Writes the JSON and HTML reports and prints the verdicts. Returns the run's name, and true if
 /// every invariant was kept.
-pub(super) fn write(history: &RunHistory, to: &Path) -> anyhow::Result<(String, bool)> {
+pub(crate) fn write(history: &RunHistory, to: &Path) -> anyhow::Result<(String, bool)> {
     let verdicts = check::judge(history);
     let name = format!("{}-{}", history.schedule.name, history.schedule.seed);
     let (json, html) = (to.join(format!("{name}.json")), to.join(format!("{name}.html")));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use crate::cluster::haproxy::HaproxyTimes;
 use crate::cluster::hosts::HostKind;
 use crate::cluster::spec::Spec;
 use crate::cluster::{canary, disk, packages};
@@ -82,6 +83,9 @@ pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Res
     let spec = Spec::generated(members + usize::from(vacant_host)).with_haproxy().with_hosts(machine.hosts);
     let mut spec = Spec { sites, vacant_host, witness: schedule.shape.has_witness(schedule.store), ..spec };
     spec.scope = "chaos".to_owned();
+    if schedule.is_light {
+        spec.haproxy = Some(HaproxyTimes::Light);
+    }
     spec.etcd = if schedule.store == StoreKind::Etcd { 3 } else { 0 };
     let has = |fault| schedule.all_faults().any(|scheduled| scheduled.fault == fault);
     let cuts_power = has(Fault::PowerCut) && machine.volumes.is_ok();
@@ -107,7 +111,7 @@ pub async fn spec(schedule: &Schedule, machine: &MachineFeatures) -> anyhow::Res
 }
 
 /// A random run keeps the times of a new cluster. The faults of a scenario are timed for a short lease.
-fn dcs(schedule: &Schedule) -> Value {
+pub(crate) fn dcs(schedule: &Schedule) -> Value {
     let ttl = schedule.ttl;
     let retry = if ttl < 5 { 1 } else { 2 };
     let (mode, strict) = modes(schedule.commits);

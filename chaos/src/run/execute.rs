@@ -77,6 +77,13 @@ pub async fn play(
             cluster.dir().display()
         );
     }
+    let uri = start(&faulted, schedule).await?;
+    play_on(&faulted, &uri, schedule, printer).await
+}
+
+/// Starts the members of a prepared cluster, and adds the database of the application. Returns its printed URI.
+pub(crate) async fn start(faulted: &FaultedCluster, schedule: &Schedule) -> anyhow::Result<String> {
+    let cluster = &faulted.cluster;
     for node in cluster.nodes.iter().take(cluster.spec.founders()) {
         if cluster.spec.clocks {
             fault::clock::set(node, 0)?;
@@ -86,33 +93,45 @@ pub async fn play(
         }
         faulted.start_node(node)?;
     }
-    let started = until(START_TIMEOUT, "a whole cluster", async || {
-        let actual = inspect::whole(&faulted, schedule.commits).await?;
+    let is_whole = async || inspect::whole(faulted, schedule.commits).await.map(Some);
+    cluster.explain(until(START_TIMEOUT, "a whole cluster", is_whole).await)?;
+    cluster.explain(application::add_database(faulted).await)
+}
+
+/// Executes a schedule on a running cluster that lacks the tables of the clients. `uri` is the result of [`start`].
+pub(crate) async fn play_on(
+    faulted: &FaultedCluster,
+    uri: &str,
+    schedule: &Schedule,
+    printer: RunPrinter,
+) -> anyhow::Result<RunHistory> {
+    let cluster = &faulted.cluster;
+    let ready = until(START_TIMEOUT, "a cluster that shows itself as whole", async || {
+        let actual = inspect::whole(faulted, schedule.commits).await?;
         // A standby can replace the leader only when the store names it too.
-        let differences = shown_state::differences(&actual, &inspect::shown(&faulted, 0).await?);
+        let differences = shown_state::differences(&actual, &inspect::shown(faulted, 0).await?);
         anyhow::ensure!(differences.is_empty(), "{}", differences.join("; "));
         Ok(Some(()))
     });
-    cluster.explain(started.await)?;
+    cluster.explain(ready.await)?;
     clients::tables(cluster.roles().await?.0).await?;
-    let uri = cluster.explain(application::add_database(&faulted).await)?;
+    let uri = cluster.explain(application::begin(faulted, uri).await)?;
     let mut history = RunHistory {
         schedule: schedule.clone(),
         began: matriarch_api::wall_clock::now().strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
-        hosts: machine.hosts.to_string(),
+        hosts: cluster.spec.hosts.to_string(),
         machine: environment::machine(),
         ..RunHistory::default()
     };
     let writer = &HistoryWriter::new(Moment::now());
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
-    let slowdown = if schedule.is_light { 5 } else { 1 };
+    let slowdown = schedule.slowdown();
     let mut clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, slowdown, writer);
     clients.add_application(&uri, schedule.seed, slowdown);
     if schedule.has_churn {
         clients.add_churn(&cluster.servers(), schedule.seed);
     }
-    let run =
-        Run { schedule, faulted: &faulted, writer, clients, notes: SharedObservations::default(), printer };
+    let run = Run { schedule, faulted, writer, clients, notes: SharedObservations::default(), printer };
     Box::pin(run.record(&mut history)).await;
     Ok(history)
 }
@@ -146,7 +165,7 @@ impl Run<'_> {
     async fn record(mut self, history: &mut RunHistory) {
         let (stop, watching) = watch::channel(false);
         let mut observers = JoinSet::new();
-        for node in observer::nodes(&self.faulted.cluster) {
+        for node in observer::nodes(&self.faulted.cluster, self.schedule.slowdown()) {
             observers.spawn(observer::watch(node, self.notes.clone(), self.writer.clone(), watching.clone()));
         }
         let course = async {

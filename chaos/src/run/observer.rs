@@ -68,13 +68,16 @@ pub struct ObservedNode {
     index: u8,
     rest: SocketAddr,
     data: PathBuf,
+    interval: Duration,
 }
 
-/// The nodes to watch.
+/// The nodes to watch. The pauses between their checks are `slowdown` times the usual ones.
 #[must_use]
-pub fn nodes(cluster: &Cluster) -> Vec<ObservedNode> {
-    let numbered = (0u8..).zip(&cluster.nodes);
-    numbered.map(|(index, node)| ObservedNode { index, rest: node.rest, data: node.data() }).collect()
+pub fn nodes(cluster: &Cluster, slowdown: u32) -> Vec<ObservedNode> {
+    let (numbered, interval) = ((0u8..).zip(&cluster.nodes), POLL_INTERVAL * slowdown);
+    numbered
+        .map(|(index, node)| ObservedNode { index, rest: node.rest, data: node.data(), interval })
+        .collect()
 }
 
 /// Watches one node until `stop` is true. Each node has its own task, so a slow node does not delay
@@ -85,7 +88,7 @@ pub async fn watch(
     history_writer: HistoryWriter,
     stop: watch::Receiver<bool>,
 ) {
-    let mut beat = tokio::time::interval(POLL_INTERVAL);
+    let mut beat = tokio::time::interval(node.interval);
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !*stop.borrow() {
         beat.tick().await;

@@ -18,10 +18,10 @@ pub fn on_postgres() -> Vec<Scenario> {
         .in_ci(),
         of(
             "promoted-by-hand-leader-dies",
-            "An operator promotes a replica, and the leader's host dies: two timelines of one number.",
+            "The same, and the leader's host dies: two timelines can have one number.",
             &[103, 142],
         )
-        .at_once(1_000, FaultTarget::Replica, does(OperatorAction::Promote))
+        .at_once(11_000, FaultTarget::Replica, does(OperatorAction::PromoteAndRemake))
         .then(300, 10_000, FaultTarget::Leader, Fault::HostDies),
         of("stopped-by-hand", "An operator runs pg_ctl stop on the leader.", &[143]).at_once(
             1_000,

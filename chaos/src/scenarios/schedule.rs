@@ -200,6 +200,12 @@ impl Schedule {
         self.faults.iter().chain(self.rounds.iter().flat_map(|round| &round.faults))
     }
 
+    /// How many times longer than usual the clients and the observer pause.
+    #[must_use]
+    pub fn slowdown(&self) -> u32 {
+        if self.is_light { 5 } else { 1 }
+    }
+
     /// True if commits wait even without a standby.
     #[must_use]
     pub fn is_strict(&self) -> bool {

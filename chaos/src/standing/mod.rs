@@ -9,6 +9,7 @@ mod clients;
 mod judge;
 mod queue;
 mod reset;
+pub mod schedules;
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -47,6 +48,12 @@ struct KeptCluster {
     initial: InitialState,
     /// The names of the tests that have had it.
     tests: Vec<String>,
+}
+
+impl KeptCluster {
+    fn past(&self) -> String {
+        format!("these tests have had the cluster: {}", self.tests.join(", "))
+    }
 }
 
 /// A cluster for one test. Dropping it runs the judge, which may fail the test.
@@ -147,6 +154,11 @@ impl BorrowedCluster {
         self.is_spent = true;
     }
 
+    /// Ends the cluster of a test that has failed, and prints its past.
+    fn fail(mut self) {
+        self.kept.take().iter().for_each(|kept| eprintln!("{}", kept.past()));
+    }
+
     /// Judges the cluster. If another test waits and the cluster can be made like new, passes it on.
     fn give_back(&mut self, mut kept: KeptCluster) -> anyhow::Result<()> {
         let (cluster, clients) = (&kept.faulted.cluster, &mut self.clients);
@@ -192,7 +204,7 @@ impl Drop for BorrowedCluster {
     #[allow(clippy::panic, reason = "only tests borrow clusters, and this fails the test")]
     fn drop(&mut self) {
         let Some(kept) = self.kept.take() else { return };
-        let past = format!("these tests have had the cluster: {}", kept.tests.join(", "));
+        let past = kept.past();
         if std::thread::panicking() {
             eprintln!("{past}");
         } else if let Err(error) = self.give_back(kept) {

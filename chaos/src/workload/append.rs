@@ -76,12 +76,13 @@ struct ListSession {
     was_cancelled: bool,
 }
 
-/// Creates the table.
+/// Creates the table, or empties it.
 ///
 /// # Errors
 /// If the URI does not lead to the primary.
 pub async fn create_table(uri: &PrintedUri) -> anyhow::Result<()> {
-    let table = "create table if not exists lists (key bigint primary key, vals text not null)";
+    let table =
+        "create table if not exists lists (key bigint primary key, vals text not null); delete from lists";
     let create = async || uri.connect().await?.sql.rows(table, SEARCH_TIMEOUT).await.map(|_| Some(()));
     until(SEARCH_TIMEOUT, "a table through the printed URI", create).await
 }

@@ -90,6 +90,7 @@ mod rest;
 mod rest_without_login;
 mod restart_reinit;
 mod role_settings;
+mod schedule;
 mod services;
 mod sessions;
 mod shards;

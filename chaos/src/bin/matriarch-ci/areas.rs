@@ -114,7 +114,7 @@ pub mod tests {
         for file in files.iter().filter(|file| file.contains('/')) {
             areas.of_path(file).unwrap();
         }
-        let commands = crate::catalogue::commands(0, &read("chaos/tests/pages/play.py"));
+        let commands = crate::catalogue::commands(&read("chaos/tests/pages/play.py"));
         let mut checks: Vec<String> = commands.into_iter().map(|check| check.name).collect();
         let main = read("chaos/tests/clusters/main.rs");
         for module in main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')) {

@@ -4,9 +4,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use matriarch_chaos::fault::FaultRequirement;
-use matriarch_chaos::scenarios;
-use matriarch_chaos::scenarios::schedule::{Schedule, StoreKind};
 
 /// The command that runs the tests on clusters.
 pub const CLUSTER_TESTS: [&str; 6] = ["cargo", "test", "--workspace", "--test", "clusters", "--"];
@@ -65,7 +62,7 @@ impl Catalogue {
         let is_guarantee = |test: &Check| guarantees.iter().any(|name| is_named(&test.name, name));
         let (shown, mut optional): (Vec<Check>, Vec<Check>) =
             cluster_tests()?.into_iter().partition(is_guarantee);
-        optional.extend(commands(seed, &std::fs::read_to_string("chaos/tests/pages/play.py")?));
+        optional.extend(commands(&std::fs::read_to_string("chaos/tests/pages/play.py")?));
         // Its cluster can have eight hosts, and must recover in time. So it has the machine for itself.
         let random =
             Check::command("random", &format!("{CHAOS} --random --duration 2m --seed {seed}"), 6, 180);
@@ -79,12 +76,9 @@ impl Catalogue {
     /// All but the quick checks, in steps. Only the whole of the pages finds a command that no part has.
     pub fn everything(&self) -> [(&'static str, Vec<Check>); 3] {
         let all = self.always.iter().chain(&self.optional).filter(|check| !check.name.starts_with("pages::"));
-        let (schedules, others): (Vec<Check>, Vec<Check>) =
-            all.cloned().partition(|check| check.name.starts_with("schedule::"));
-        let (mut tests, commands): (Vec<Check>, Vec<Check>) =
-            others.into_iter().partition(|check| check.command.is_none());
-        tests.extend(commands);
-        [("clusters", tests), ("pages", vec![whole_pages()]), ("named schedules", schedules)]
+        let (tests, commands): (Vec<Check>, Vec<Check>) =
+            all.cloned().partition(|check| check.command.is_none());
+        [("clusters", tests), ("random faults and other programs", commands), ("pages", vec![whole_pages()])]
     }
 
     /// The checks that have one of these names. If none has a name, those whose names begin with it.
@@ -134,7 +128,7 @@ fn whole_pages() -> Check {
 }
 
 /// The optional checks that are not tests on clusters. `play` is the script of the pages, which names its parts.
-pub fn commands(seed: u64, play: &str) -> Vec<Check> {
+pub fn commands(play: &str) -> Vec<Check> {
     let mut all: Vec<Check> =
         ["manifests", "newest-postgres", "newer-etcd", "newer-pgbouncer-and-pgbackrest"]
             .map(|name| Check::command(name, &format!(".ci/other-programs {name}"), 4, 360))
@@ -143,16 +137,6 @@ pub fn commands(seed: u64, play: &str) -> Vec<Check> {
     for part in parts.flat_map(|line| line.split('"').skip(1).step_by(2)) {
         let line = format!("MATRIARCH_PAGES_PART={part} cargo test --workspace --test pages");
         all.push(Check::command(&format!("pages::{part}"), &line, 2, 480));
-    }
-    for scenario in scenarios::all() {
-        let schedule = Schedule::of(&scenario, seed, StoreKind::Raft);
-        // The upgrade needs the programs of another release.
-        if !schedule.wants(FaultRequirement::Older) {
-            let store = if schedule.wants(FaultRequirement::Etcd) { "etcd" } else { "raft" };
-            let line = format!("{CHAOS} --scenario {} --store {store} --seed {seed}", scenario.name);
-            let seconds = schedule.duration_ms / 1000 + 30;
-            all.push(Check::command(&format!("schedule::{}", scenario.name), &line, 2, seconds));
-        }
     }
     all
 }
