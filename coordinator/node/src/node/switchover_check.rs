@@ -8,7 +8,7 @@ use matriarch_api::command::switchover::{CHECK_SWITCHOVER, Objection, Switchover
 use matriarch_config::NodeName;
 use matriarch_core::slots::{left_behind_text, missing_on_member};
 use matriarch_core::{Obstacle, STANDSTILL, planned_obstacle};
-use matriarch_dcs::{Moment, PeerAnswer};
+use matriarch_dcs::{Lsn, Moment, PeerAnswer};
 use matriarch_postgres::fitness;
 use tokio::task::JoinSet;
 
@@ -38,7 +38,7 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Obsta
     let mut candidates = BTreeMap::new();
     for (name, known) in obstacles.into_iter().filter(|(name, _)| *name != context.settings.node.name) {
         let replayed = |answers: &Answers| answers.get(&name).and_then(|(_, answer)| answer.replayed);
-        let known = known.and_then(|known| at_present(known, &context, last.get(&name)));
+        let known = known.and_then(|known| at_present(known, context.flushed, last.get(&name)));
         let objection = match (known, obstacle(&context, &name, &first, &last)) {
             (Some(known), _) => Some(Objection { cause: known.to_string(), is_passing: false }),
             (None, Some(obstacle)) => {
@@ -57,15 +57,11 @@ pub async fn run(context: JobContext, obstacles: BTreeMap<NodeName, Option<Obsta
 }
 
 /// Corrects an obstacle by the member's new answer. It comes from a record or an answer that can be some seconds old.
-fn at_present(
-    known: Obstacle,
-    context: &JobContext,
-    answer: Option<&(Moment, PeerAnswer)>,
-) -> Option<Obstacle> {
+fn at_present(known: Obstacle, flushed: Lsn, answer: Option<&(Moment, PeerAnswer)>) -> Option<Obstacle> {
     let Some((_, answer)) = answer else { return Some(known) };
     match known {
         Obstacle::Lag { limit, .. } => {
-            let bytes = context.flushed.ahead_of(answer.wal_at_least());
+            let bytes = flushed.ahead_of(answer.wal_at_least());
             (bytes > limit).then_some(Obstacle::Lag { bytes, limit })
         }
         Obstacle::Unfit(_) if answer.limits.unfit.is_none() => None,
@@ -99,4 +95,32 @@ fn obstacle(context: &JobContext, name: &NodeName, first: &Answers, last: &Answe
     let Some((now, answer)) = last.get(name) else { return Some(Obstacle::Unreachable) };
     let earlier = first.get(name).and_then(|(at, answer)| Some((*at, answer.replayed?)));
     planned_obstacle(&context.view, (*now, answer), earlier, |name| last.get(name)?.1.limits.abstains_for)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_new_answer_ends_only_the_obstacles_that_it_disproves() {
+        let answer = |state: &str| {
+            let body = json!({"state": state, "role": "replica", "xlog": {"received_location": 90}});
+            (Moment::now(), PeerAnswer::read(&body).unwrap())
+        };
+        let (running, starting) = (answer("running"), answer("starting"));
+        let lag = |bytes, limit| Obstacle::Lag { bytes, limit };
+        for (known, answer, present) in [
+            (Obstacle::Unreachable, Some(&running), None),
+            (Obstacle::Unreachable, Some(&starting), Some(Obstacle::Unreachable)),
+            (Obstacle::Unreachable, None, Some(Obstacle::Unreachable)),
+            (Obstacle::NotRunning("starting".into()), Some(&running), None),
+            (Obstacle::Nofailover, Some(&running), Some(Obstacle::Nofailover)),
+            (lag(50, 20), Some(&running), None),
+            (lag(50, 5), Some(&running), Some(lag(10, 5))),
+        ] {
+            assert_eq!(at_present(known, Lsn(100), answer), present);
+        }
+    }
 }
