@@ -185,9 +185,10 @@ async fn make_copy(
     }
 }
 
-/// Returns the command that loads a table from the copy. `-t` takes no partitions, so a query names them.
+/// Returns the command that loads a table from the copy. `-t` takes no partitions or children, so a query names them.
 fn fetch_command(login: &str) -> String {
-    let query = "select pg_catalog.concat('-t', relid) from pg_catalog.pg_partition_tree(:'t')";
+    let query = "with recursive t(id) as (select :'t'::regclass::oid union select inhrelid from pg_inherits, t \
+                 where inhparent = id) select pg_catalog.concat('-t', id::regclass) from t";
     let partitions = format!("$(echo \"{query}\" | psql -XAt {login} -v t=TABLE DATABASE)");
     format!("pg_dump -Fc {login} -t TABLE {partitions} DATABASE | {LOAD}")
 }
