@@ -214,8 +214,11 @@ impl ClusterNode {
     fn exit_status(&self, coordinator: &mut Child) -> std::io::Result<Option<ExitStatus>> {
         let pid = coordinator.id().cast_signed();
         let time = if process::is_over(pid) { cpu_time::of(pid) } else { Duration::ZERO };
-        cpu_time::note_ended(&self.dir, time);
-        coordinator.try_wait()
+        let status = coordinator.try_wait()?;
+        if status.is_some() {
+            cpu_time::note_ended(&self.dir, time);
+        }
+        Ok(status)
     }
 
     /// The postmaster's pid, if the process in its pid file is running.
