@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use crate::cluster::user::RunAs;
+use crate::cluster::wait::until;
 use crate::cluster::{packages, process};
 
 /// The usual size of a volume, in bytes.
@@ -96,6 +97,20 @@ pub async fn make(at: &Path, system: FileSystem, size: u64, user: &RunAs) -> any
         user.own(&data)?;
     }
     user.own(at)
+}
+
+/// Unmounts the volume at `at`, also in other mount namespaces. Otherwise a new mount would find its old state.
+///
+/// # Errors
+/// If it stays in use.
+pub async fn unmount(at: &Path) -> anyhow::Result<()> {
+    let (point, image) = (at.display().to_string(), image(at).display().to_string());
+    until(TIMEOUT, "the unmount", async || tool("umount", &[&point]).await.map(Some)).await?;
+    // Removing the mount point reaches the other namespaces.
+    tool("rmdir", &[&point]).await?;
+    let is_free = async || Ok(tool("losetup", &["-j", &image]).await?.is_empty().then_some(()));
+    until(TIMEOUT, "a free loop device", is_free).await?;
+    Ok(std::fs::create_dir(at)?)
 }
 
 /// The file that holds the file system mounted at `at`.

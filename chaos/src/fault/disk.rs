@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::cluster::disk::{TIMEOUT, fill, image, tool};
+use crate::cluster::disk::{TIMEOUT, fill, image, tool, unmount};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::{packages, process};
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault};
@@ -106,7 +106,7 @@ pub async fn recover(faulted: &FaultedCluster, index: u8, trouble: DiskFault) ->
         }
         DiskFault::ReadOnly => {
             node.kill();
-            tool("umount", &[&text]).await?;
+            unmount(&at).await?;
             // fsck exits with 1 if it corrected errors.
             let mut check = Command::new(packages::find("fsck.ext4").context("fsck.ext4 is missing")?);
             check.args(["-p", &image(&at).display().to_string()]);

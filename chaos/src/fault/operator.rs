@@ -157,14 +157,13 @@ async fn stop_postgres(
 async fn remove_data(index: u8, node: &ClusterNode) -> anyhow::Result<InjectedFault> {
     let listing: Vec<PathBuf> = std::fs::read_dir(node.data())?.flatten().map(|entry| entry.path()).collect();
     let control = node.data().join("global/pg_control");
-    let was_primary = node.cell("select pg_is_in_recovery()").await? == "f";
     empty(&listing);
     anyhow::ensure!(!control.exists(), "{} still has its control file", node.name);
     Ok(InjectedFault::hit(
         index,
         format!("an operator removed the data of {} ({} entries)", node.name, listing.len()),
-        // On a primary an operator must first check the data.
-        if was_primary { FaultRepair::Operator(OperatorCleanup::Remake(index)) } else { FaultRepair::None },
+        // An operator must first check the data of a primary, and the files that the replay of a standby creates again.
+        FaultRepair::Operator(OperatorCleanup::Remake(index)),
     ))
 }
 
@@ -313,10 +312,12 @@ async fn restart_in_turn(
 /// acknowledged data may be lost, the operator moves the data directory aside. Then the node clones
 /// itself.
 async fn reinitialize_if_needed(faulted: &FaultedCluster, node: &ClusterNode) -> anyhow::Result<Option<()>> {
-    if node.code("/primary").await == 200 {
+    // A server outlives its files for a moment.
+    let has_data = node.data().join("global/pg_control").is_file();
+    if has_data && node.code("/primary").await == 200 {
         return Ok(Some(()));
     }
-    if node.code("/replica").await == 200 {
+    if has_data && node.code("/replica").await == 200 {
         // A standby learns that it has diverged only from a leader.
         let streams = "select exists (select from pg_stat_wal_receiver where status = 'streaming')";
         return Ok((node.cell(streams).await? == "t").then_some(()));

@@ -4,11 +4,10 @@ use std::path::Path;
 
 use anyhow::ensure;
 
-use crate::cluster::disk::{TIMEOUT, image, mounted_below, tool};
+use crate::cluster::disk::{image, mounted_below, tool, unmount};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::packages::{self, RequiredProgram};
 use crate::cluster::process;
-use crate::cluster::wait::until;
 use crate::fault::{FaultRepair, FaultedCluster, InjectedFault, Partition, disk, partition};
 
 /// Cuts the power of one node, or of all.
@@ -51,12 +50,7 @@ async fn lose_unsynced(at: &Path, keeps_journal: bool) -> anyhow::Result<()> {
     // ext4 writes a file out early if it was truncated.
     std::io::Write::write_all(&mut std::fs::File::options().append(true).open(&probe)?, b"x")?;
     tool("xfs_io", &["-x", "-c", if keeps_journal { "shutdown -f" } else { "shutdown" }, &point]).await?;
-    until(TIMEOUT, "the unmount", async || tool("umount", &[&point]).await.map(Some)).await?;
-    // This also unmounts it in other mount namespaces.
-    tool("rmdir", &[&point]).await?;
-    let is_free = async || Ok(tool("losetup", &["-j", &image]).await?.is_empty().then_some(()));
-    until(TIMEOUT, "a free loop device", is_free).await?;
-    std::fs::create_dir(at)?;
+    unmount(at).await?;
     tool("mount", &["-o", "loop", &image, &point]).await?;
     ensure!(
         std::fs::read(&probe).unwrap_or_default() != b"x",

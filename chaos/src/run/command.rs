@@ -29,7 +29,7 @@ pub struct RunArgs {
     random: bool,
     #[command(flatten)]
     choices: RandomChoices,
-    /// Let the clients work at a fifth of their pace, for a small or busy machine.
+    /// Let the clients work more slowly, for a small or busy machine.
     #[arg(long)]
     light: bool,
     /// Truncate, rewrite and drop tables all the time, while the members compare their files.

@@ -11,7 +11,7 @@ use crate::cluster::hosts::HostKind;
 use crate::cluster::spec::Spec;
 use crate::cluster::{canary, disk, packages};
 use crate::commands::{self, OperatorCommand};
-use crate::fault::{Fault, FaultRequirement, cgroup, clock};
+use crate::fault::{Fault, FaultRequirement, NodeProcess, cgroup, clock};
 use crate::scenarios::schedule::{CommitMode, Schedule, Shape, StoreKind};
 
 /// What this machine can do.
@@ -118,7 +118,10 @@ pub(crate) fn dcs(schedule: &Schedule) -> Value {
     if !schedule.rounds.is_empty() {
         return json!({"synchronous_mode": mode, "synchronous_mode_strict": strict});
     }
+    // A member with much WAL would catch up by pages instead.
+    let needs_rewind = schedule.faults.iter().any(|it| it.fault == Fault::Kill(NodeProcess::Rewind));
     json!({
+        "matriarch": {"catch_up": !needs_rewind},
         "ttl": ttl, "loop_wait": 1, "retry_timeout": retry,
         "synchronous_mode": mode, "synchronous_mode_strict": strict,
         "failsafe_mode": schedule.failsafe,

@@ -127,7 +127,7 @@ pub(crate) async fn play_on(
     let routed = cluster.haproxy.as_ref().map(|proxy| proxy.write);
     let slowdown = schedule.slowdown();
     let mut clients = RunningClients::start(routed, &cluster.servers(), schedule.seed, slowdown, writer);
-    clients.add_application(&uri, schedule.seed, slowdown);
+    clients.add_application(&uri, schedule.seed, slowdown.others);
     if schedule.has_churn {
         clients.add_churn(&cluster.servers(), schedule.seed);
     }
@@ -165,7 +165,7 @@ impl Run<'_> {
     async fn record(mut self, history: &mut RunHistory) {
         let (stop, watching) = watch::channel(false);
         let mut observers = JoinSet::new();
-        for node in observer::nodes(&self.faulted.cluster, self.schedule.slowdown()) {
+        for node in observer::nodes(&self.faulted.cluster, self.schedule.slowdown().inserts) {
             observers.spawn(observer::watch(node, self.notes.clone(), self.writer.clone(), watching.clone()));
         }
         let course = async {

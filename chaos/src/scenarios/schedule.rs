@@ -10,6 +10,7 @@ use crate::fault::{Fault, FaultRequirement, FaultTarget, ScheduledFault};
 use crate::scenarios;
 use crate::scenarios::Scenario;
 use crate::scenarios::random::Round;
+use crate::workload::clients::Slowdown;
 
 /// Version of the JSON format.
 pub const VERSION: u32 = 1;
@@ -118,7 +119,7 @@ pub struct Schedule {
     /// The members.
     #[serde(default)]
     pub shape: Shape,
-    /// True if the clients work at a fifth of their pace.
+    /// True if the clients work more slowly.
     #[serde(default)]
     pub is_light: bool,
     /// True if tables are truncated, rewritten and dropped all the time.
@@ -200,10 +201,10 @@ impl Schedule {
         self.faults.iter().chain(self.rounds.iter().flat_map(|round| &round.faults))
     }
 
-    /// How many times longer than usual the clients and the observer pause.
+    /// How much longer than usual the clients pause.
     #[must_use]
-    pub fn slowdown(&self) -> u32 {
-        if self.is_light { 5 } else { 1 }
+    pub fn slowdown(&self) -> Slowdown {
+        if self.is_light { Slowdown { inserts: 5, others: 12 } } else { Slowdown { inserts: 1, others: 1 } }
     }
 
     /// True if commits wait even without a standby.

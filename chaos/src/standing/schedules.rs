@@ -33,7 +33,11 @@ static WITH_CLOCKS: StandingCluster = StandingCluster::made_by(|| make("clock-ba
 pub async fn play(name: &str, reports: &Path) -> anyhow::Result<()> {
     let schedule = light(name)?;
     let cluster = kind(&schedule).lend_with(&environment::dcs(&schedule)).await?;
-    let cluster = cluster.without_clients("the schedule has its own");
+    let mut cluster = cluster.without_clients("the schedule has its own");
+    // A reset would start the daemons with the real clock.
+    if cluster.spec.clocks {
+        cluster.discard_after_test();
+    }
     let uri = std::fs::read_to_string(cluster.dir().join(URI))?;
     let history = execute::play_on(cluster.faulted(), &uri, &schedule, RunPrinter { loud: true }).await?;
     if html_report::all_invariants_hold(&check::judge(&history)) {

@@ -24,6 +24,15 @@ const PINNED: u16 = 100;
 /// How long one reader waits for an answer, which an old leader may still send after a partition.
 const LONG_PATIENCE: Duration = Duration::from_secs(20);
 
+/// How many times longer than usual the clients pause.
+#[derive(Debug, Clone, Copy)]
+pub struct Slowdown {
+    /// The clients that insert rows. They show when each node takes writes.
+    pub inserts: u32,
+    /// Those that read or run transactions.
+    pub others: u32,
+}
+
 /// The running clients.
 #[derive(Debug)]
 pub struct RunningClients {
@@ -84,10 +93,10 @@ impl RunningClients {
         routed: Option<SocketAddr>,
         nodes: &[SocketAddr],
         seed: u64,
-        slowdown: u32,
+        Slowdown { inserts, others: slowdown }: Slowdown,
         history_writer: &HistoryWriter,
     ) -> Self {
-        let mut running_clients = Self::inserting(routed, nodes, slowdown, history_writer);
+        let mut running_clients = Self::inserting(routed, nodes, inserts, history_writer);
         for (node, server) in (0u8..).zip(nodes) {
             let watch = running_clients.stop.subscribe();
             running_clients.clients.spawn(reader::read(

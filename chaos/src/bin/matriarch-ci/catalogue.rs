@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
+use matriarch_chaos::scenarios::RANDOM;
 
 /// The command that runs the tests on clusters.
 pub const CLUSTER_TESTS: [&str; 6] = ["cargo", "test", "--workspace", "--test", "clusters", "--"];
@@ -64,8 +65,7 @@ impl Catalogue {
             cluster_tests()?.into_iter().partition(is_guarantee);
         optional.extend(commands(&std::fs::read_to_string("chaos/tests/pages/play.py")?));
         // Its cluster can have eight hosts, and must recover in time. So it has the machine for itself.
-        let random =
-            Check::command("random", &format!("{CHAOS} --random --duration 2m --seed {seed}"), 6, 180);
+        let random = Check::command(RANDOM, &format!("{CHAOS} --random --duration 2m --seed {seed}"), 6, 180);
         let quick = vec![
             Check::command("style", ".ci/style", 2, 60),
             Check::command("cargo-test", "cargo test --no-fail-fast", 4, 400),
@@ -74,11 +74,12 @@ impl Catalogue {
     }
 
     /// All but the quick checks, in steps. Only the whole of the pages finds a command that no part has.
-    pub fn everything(&self) -> [(&'static str, Vec<Check>); 3] {
+    pub fn everything(&self) -> [(&'static str, Vec<Check>); 2] {
         let all = self.always.iter().chain(&self.optional).filter(|check| !check.name.starts_with("pages::"));
-        let (tests, commands): (Vec<Check>, Vec<Check>) =
-            all.cloned().partition(|check| check.command.is_none());
-        [("clusters", tests), ("random faults and other programs", commands), ("pages", vec![whole_pages()])]
+        let (random, mut others): (Vec<Check>, Vec<Check>) =
+            all.cloned().partition(|check| check.name == RANDOM);
+        others.push(whole_pages());
+        [("random faults", random), ("clusters, other programs and pages", others)]
     }
 
     /// The checks that have one of these names. If none has a name, those whose names begin with it.
