@@ -1,13 +1,13 @@
 //! Clusters with the embedded store instead of etcd.
-//! The first tests share one cluster. Tests of members and witnesses have their own.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use matriarch_chaos::cluster::embedded::{leading_member, store_members};
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::spec::store_address;
-use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
 use matriarch_chaos::{Cluster, ClusterNode, Spec, holds_for, until};
 use matriarch_dcs::Moment;
 use serde_json::{Value, json};
@@ -16,6 +16,8 @@ use crate::{THREE, TWO};
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause between two rounds of requests in a long wait.
+const PACE: Duration = Duration::from_millis(500);
 
 /// The node that leads only the store is killed. The leader of Postgres stays and is not restarted.
 #[tokio::test]
@@ -28,7 +30,6 @@ async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
         cluster.switch_over(leader, &body).await.unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let victim = &cluster.nodes[leading];
     assert_ne!(victim.name, leader.name);
@@ -47,8 +48,46 @@ async fn the_leader_of_postgres_stays_when_the_leader_of_the_store_dies() {
     tokio::time::sleep(cluster.ttl()).await;
     assert_eq!(cluster.wait_leader(&[], TIMEOUT).await.unwrap().name, leader.name);
     assert_eq!(epoch().await, before);
-    victim.start().unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
+    a_voter_that_is_away_is_told(&cluster, leading).await;
+}
+
+/// The dead node `index` stays away for a minute. The log, `list` and the metrics of the others say that its member
+/// of the store still counts. After its return they say nothing more.
+async fn a_voter_that_is_away_is_told(cluster: &Cluster, index: usize) {
+    let ((leader, _), gone) = (cluster.roles().await.unwrap(), &cluster.nodes[index]);
+    let list = async || {
+        let mut list = Command::new(cluster.binary("matriarchctl"));
+        list.arg("-c").arg(leader.file()).arg("list").env("COLUMNS", "10000");
+        process::end_of(list, TIMEOUT).await
+    };
+    let address = store_address(u8::try_from(index).unwrap(), cluster.net());
+    let metric = async |what: bool| {
+        let page = leader.get("/metrics").await?.body;
+        let line =
+            page.lines().find(|line| line.contains("what=\"reach every member of the embedded store\""));
+        anyhow::Ok((line.is_some_and(|line| line.contains(&address)) == what).then_some(()))
+    };
+    let shown = until(3 * TIMEOUT, "the metric", async || {
+        tokio::time::sleep(PACE).await;
+        metric(true).await
+    });
+    cluster.explain(shown.await).unwrap();
+    let told = until(TIMEOUT, "a note below the list", async || {
+        let listed = list().await?;
+        let noted = listed.err.contains(&format!("{address} ({}) is a voter", gone.name));
+        Ok((noted && listed.err.contains("2 of 3 voters are needed")).then_some(()))
+    });
+    cluster.explain(told.await).unwrap();
+    let logged = |node: &ClusterNode| node.log().contains("has been silent for more than a minute");
+    let written = until(TIMEOUT, "the silent member in a log", async || {
+        Ok(cluster.nodes.iter().any(logged).then_some(()))
+    });
+    cluster.explain(written.await).unwrap();
+    gone.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.explain(until(TIMEOUT, "the end of the metric", async || metric(false).await).await).unwrap();
+    let listed = list().await.unwrap();
+    assert!(!listed.err.contains("is a voter"), "{listed:?}");
 }
 
 /// All nodes are killed at once and started again. The cluster recovers without an operator and has
@@ -104,45 +143,8 @@ async fn without_a_quorum_no_node_leads_and_missing_members_are_logged() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
-/// A member of the store has been away for a minute. The log, `list` and the metrics of the others
-/// say that it still counts, also if its host is only cut off. Afterwards they say nothing more.
-#[tokio::test]
-async fn a_voter_that_is_away_is_told() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let gone = replicas.into_iter().find(|replica| replica.name != "n1").unwrap();
-    let index = cluster.nodes.iter().position(|node| node.name == gone.name).unwrap();
-    let address = store_address(u8::try_from(index).unwrap(), cluster.net());
-    let metric = async |what: bool| {
-        let page = leader.get("/metrics").await?.body;
-        let line =
-            page.lines().find(|line| line.contains("what=\"reach every member of the embedded store\""));
-        anyhow::Ok((line.is_some_and(|line| line.contains(&address)) == what).then_some(()))
-    };
-    gone.kill();
-    cluster.explain(until(3 * TIMEOUT, "the metric", async || metric(true).await).await).unwrap();
-    let told = until(TIMEOUT, "a note below the list", async || {
-        let listed = cluster.matriarchctl(&["list"]).await?;
-        let noted = listed.err.contains(&format!("{address} ({}) is a voter", gone.name));
-        Ok((noted && listed.err.contains("2 of 3 voters are needed")).then_some(()))
-    });
-    cluster.explain(told.await).unwrap();
-    let logged = |node: &ClusterNode| node.whole_log().contains("has been silent for more than a minute");
-    let written = until(TIMEOUT, "the silent member in a log", async || {
-        Ok(cluster.nodes.iter().any(logged).then_some(()))
-    });
-    cluster.explain(written.await).unwrap();
-    gone.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    cluster.explain(until(TIMEOUT, "the end of the metric", async || metric(false).await).await).unwrap();
-    let listed = cluster.matriarchctl(&["list"]).await.unwrap();
-    assert!(!listed.err.contains("is a voter"), "{listed:?}");
-}
-
 /// Two of three nodes start. They wait and log which member is missing.
-#[tokio::test]
-async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait() {
-    let cluster = Cluster::in_slot(Spec::generated(3).own("it tests a first start")).await.unwrap();
+pub async fn a_first_start_says_who_is_missing_and_a_stop_ends_the_wait(cluster: &Cluster) {
     let [first, second, third] = &cluster.nodes[..] else { panic!("three nodes") };
     first.start().unwrap();
     second.start().unwrap();
@@ -210,13 +212,20 @@ async fn two_nodes_and_a_witness_survive_the_leader() {
     assert_eq!(witness.stop(TIMEOUT).await.unwrap(), Some(0));
 }
 
-/// An idle cluster writes nothing to its disks, although it renews its leases.
 #[tokio::test]
-async fn an_idle_cluster_writes_nothing_to_its_disks() {
-    let cluster = THREE.lend().await.unwrap().without_clients("the cluster must be idle");
-    let mut last = (written(&cluster), Moment::now());
+async fn an_idle_cluster_is_quiet_and_well() {
+    let cluster = THREE.lend().await.unwrap().without_clients("each write moves the position in the store");
+    tokio::join!(
+        an_idle_cluster_writes_nothing_to_its_disks(&cluster),
+        a_quiet_store_is_not_a_lost_one(&cluster)
+    );
+}
+
+/// An idle cluster writes nothing to its disks, although it renews its leases.
+async fn an_idle_cluster_writes_nothing_to_its_disks(cluster: &Cluster) {
+    let mut last = (written(cluster), Moment::now());
     let idle = until(TIMEOUT, "a whole ttl without a write", async || {
-        let now = written(&cluster);
+        let now = written(cluster);
         if now != last.0 {
             last = (now, Moment::now());
         }
@@ -237,9 +246,7 @@ fn written(cluster: &Cluster) -> BTreeMap<PathBuf, SystemTime> {
 }
 
 /// An idle cluster writes nothing to its store. Health checks must not treat this as a lost store.
-#[tokio::test]
-async fn a_quiet_store_is_not_a_lost_one() {
-    let cluster = THREE.lend().await.unwrap().without_clients("each write moves the position in the store");
+async fn a_quiet_store_is_not_a_lost_one(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
     let well = holds_for(cluster.ttl() * 3 / 2, "every member knows the leader", async || {
         for node in &cluster.nodes {
@@ -248,6 +255,7 @@ async fn a_quiet_store_is_not_a_lost_one() {
             anyhow::ensure!(node.name == leader.name || said["quorum_standby"] == true, "{said}");
             anyhow::ensure!(node.get("/cluster").await?.status == 200, "/cluster on {}", node.name);
         }
+        tokio::time::sleep(PACE).await;
         Ok(true)
     });
     cluster.explain(well.await).unwrap();

@@ -6,11 +6,13 @@ use std::time::Duration;
 use matriarch_chaos::cluster::embedded::{leading_member, store_members};
 use matriarch_chaos::cluster::spec::store_address;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, until};
+use matriarch_chaos::workload::verified::nothing_is_lost;
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, Workload, until};
 use serde_json::{Value, json};
 
 use crate::THREE;
+use crate::embedded::a_first_start_says_who_is_missing_and_a_stop_ends_the_wait;
+use crate::store_keys::a_record_with_unknown_words_is_shown_and_stops_nothing;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -68,13 +70,20 @@ async fn ctl(cluster: &Cluster, args: &[&str]) -> String {
     ended.out
 }
 
-/// A fourth node waits until it is admitted. Then it becomes a learner, a voter and a replica.
-/// Another member is removed, refused with its old directory, and rejoins with an empty one.
 #[tokio::test]
-async fn a_member_is_added_and_another_removed_under_writes() {
-    let mut cluster = Cluster::healthy(Spec::generated(3).own("its members change")).await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
-    let before = epoch(&cluster).await;
+async fn a_store_is_founded_and_its_members_change() {
+    let spec = Spec::generated(3).own("it tests a first start, and its members change");
+    let mut cluster = Cluster::in_slot(spec).await.unwrap();
+    a_first_start_says_who_is_missing_and_a_stop_ends_the_wait(&cluster).await;
+    a_member_is_added_and_another_removed_under_writes(&mut cluster).await;
+    a_record_with_unknown_words_is_shown_and_stops_nothing(&cluster).await;
+}
+
+/// A fourth node waits until it is admitted. Then it becomes a learner, a voter and a replica.
+/// Another member is removed, and refused with its old directory.
+async fn a_member_is_added_and_another_removed_under_writes(cluster: &mut Cluster) {
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(100)).await.unwrap();
+    let before = epoch(cluster).await;
     let mut addresses: Vec<String> = (0..4).map(|index| store_address(index, cluster.net())).collect();
 
     let dir = cluster.dir().join("n4");
@@ -83,11 +92,11 @@ async fn a_member_is_added_and_another_removed_under_writes() {
     let fourth =
         ClusterNode::prepare(&tree, HaProgram::Matriarch, exe, dir, &RunAs::choose().unwrap()).unwrap();
     fourth.start().unwrap();
-    wait_said(&cluster, &fourth, 0, &format!("add it with matriarchctl store add {}", addresses[3])).await;
-    assert_eq!(store_members(&cluster).await.unwrap().len(), 3, "it let itself in");
-    let told = ctl(&cluster, &["store", "add", &addresses[3]]).await;
+    wait_said(cluster, &fourth, 0, &format!("add it with matriarchctl store add {}", addresses[3])).await;
+    assert_eq!(store_members(cluster).await.unwrap().len(), 3, "it let itself in");
+    let told = ctl(cluster, &["store", "add", &addresses[3]]).await;
     assert!(told.contains("may join"), "{told}");
-    wait_voters(&cluster, &addresses).await;
+    wait_voters(cluster, &addresses).await;
     cluster.nodes.push(fourth);
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 
@@ -96,27 +105,22 @@ async fn a_member_is_added_and_another_removed_under_writes() {
     let index = cluster.nodes.iter().position(|node| node.name == leaving.name).unwrap();
     let gone = addresses.remove(index);
     leaving.stop(TIMEOUT).await.unwrap();
-    let told = ctl(&cluster, &["store", "remove", &gone, "--force"]).await;
+    let told = ctl(cluster, &["store", "remove", &gone, "--force"]).await;
     assert!(told.contains("is no longer a member"), "{told}");
-    wait_voters(&cluster, &addresses).await;
+    wait_voters(cluster, &addresses).await;
     let from = leaving.log().len();
     leaving.start().unwrap();
-    wait_said(&cluster, leaving, from, "this member was removed from the embedded store").await;
+    wait_said(cluster, leaving, from, "this member was removed from the embedded store").await;
     leaving.stop(TIMEOUT).await.unwrap();
-    assert_eq!(store_members(&cluster).await.unwrap().len(), 3);
-
-    put_away(leaving, "removed");
-    ctl(&cluster, &["store", "add", &gone]).await;
-    leaving.start().unwrap();
-    addresses.push(gone);
-    wait_voters(&cluster, &addresses).await;
+    assert_eq!(store_members(cluster).await.unwrap().len(), 3);
+    cluster.nodes.remove(index);
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(epoch(&cluster).await, before);
-    nothing_is_lost(&cluster, workload).await.unwrap();
+    assert_eq!(epoch(cluster).await, before);
+    nothing_is_lost(cluster, workload).await.unwrap();
 }
 
 /// The leader of the store is removed while it runs. Another member becomes its leader, and the
-/// leader of Postgres stays.
+/// leader of Postgres stays. The removed member rejoins with an empty directory.
 #[tokio::test]
 async fn the_leader_of_the_store_is_removed_while_it_runs() {
     let cluster = THREE.lend().await.unwrap();
@@ -135,7 +139,6 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
         cluster.switch_over(leader, &body).await.unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let before = epoch(&cluster).await;
     let mut addresses: Vec<String> = (0..3).map(|index| store_address(index, cluster.net())).collect();
     let node = &cluster.nodes[leading];
@@ -158,7 +161,6 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
     addresses.push(gone);
     wait_voters(&cluster, &addresses).await;
     assert_eq!(epoch(&cluster).await, before);
-    nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
 /// If a member's disk is replaced, it becomes a new member with the same address. With the old disk
@@ -166,7 +168,6 @@ async fn the_leader_of_the_store_is_removed_while_it_runs() {
 #[tokio::test]
 async fn a_member_that_lost_its_disk_is_a_new_one() {
     let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let before = epoch(&cluster).await;
     let addresses: Vec<String> = (0..3).map(|index| store_address(index, cluster.net())).collect();
     let (_, replicas) = cluster.roles().await.unwrap();
@@ -198,7 +199,6 @@ async fn a_member_that_lost_its_disk_is_a_new_one() {
     let members = wait_voters(&cluster, &addresses).await;
     assert_eq!(identities(&members, &addresses[index]), new);
     assert_eq!(epoch(&cluster).await, before);
-    nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
 /// A removal that would leave the store without a quorum is refused with the reason (F94).

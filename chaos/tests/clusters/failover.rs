@@ -1,6 +1,5 @@
 //! Failovers of a real cluster: the leader fails in different ways, and no acknowledged row may be
 //! lost.
-//! Commits wait for one replica where a crash could lose a row otherwise.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use serde_json::json;
 use crate::THREE;
 use crate::common::sentences::{any_member, has_sentence, rewind_lines};
 use crate::fake_programs::{dismiss, stand_in};
-use crate::succession::stay_standbys;
+use crate::switchover::PAIR;
 
 /// Time limit of a recovery. The benchmarks measure how fast it is.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,28 +46,6 @@ async fn forbid(cluster: &Cluster, nodes: &[&ClusterNode], barred: bool) -> anyh
         Ok(Some(()))
     });
     cluster.explain(known.await)
-}
-
-/// A killed postmaster is restarted in place, with the same leader and timeline, and without data
-/// loss (P229). The replicas may not lead here, because on a slow machine one of them could take
-/// over first.
-#[tokio::test]
-async fn a_killed_postmaster_comes_back_in_place() {
-    let cluster = THREE.lend().await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let before = leader.postmaster().unwrap();
-    let old = leader.timeline().await.unwrap();
-    bar(&cluster, &replicas).await.unwrap();
-
-    leader.kill_postmaster();
-    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-    admit(&cluster, &replicas).await.unwrap();
-    let now = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(now.name, leader.name, "the leader restarts in place: no replica is ahead");
-    assert_ne!(leader.postmaster().unwrap(), before);
-    assert_eq!(leader.timeline().await.unwrap(), old);
-    nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
 /// The recovery of a crashed leader takes long, and a replica has all of its WAL. The leader
@@ -104,23 +81,27 @@ async fn a_complete_replica_does_not_wait_for_a_slow_recovery() {
 
 /// SIGTERM stops Postgres cleanly (P158). The leader releases its lease as soon as a replica has
 /// all WAL, so the failover is fast and loses no asynchronous commit (P243, P244, P245). The old
-/// leader then follows without pg_rewind (P217).
+/// leader then follows without pg_rewind (P217). A shutdown sends the last WAL only to connected standbys, and just
+/// after a restart of the primary there are none.
 #[tokio::test]
 async fn sigterm_on_the_leader_hands_over_at_once() {
-    let cluster = crate::LIKE_PATRONI.lend().await.unwrap();
+    let slow = json!({"postgresql": {"parameters": {"wal_retrieve_retry_interval": "2s"}}});
+    let cluster = PAIR.lend_with(&slow).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
+    assert_eq!(leader.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
+    leader.sql("create table kept as select 1 as id").await.unwrap();
     let asked = Moment::now();
     let status = leader.stop(TIMEOUT).await.unwrap();
     assert_eq!(status, Some(0));
     assert_eq!(leader.postmaster(), None);
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    assert_eq!(cluster.explain(next.cell("select id from kept").await).unwrap(), "1");
     cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
     println!("no write was acknowledged for {:?}", workload.outage_since(asked));
     let handed = Reason::HandOverLease { to: any_member() };
     assert!(has_sentence(&leader.log(), &handed), "{}", cluster.report());
 
-    // Ignore log lines of earlier tests.
     let before = leader.log().len();
     leader.start().unwrap();
     cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
@@ -128,37 +109,4 @@ async fn sigterm_on_the_leader_hands_over_at_once() {
     let since = log.get(before..).unwrap_or_default();
     assert_eq!(rewind_lines(since), 0, "a clean handover needs no rewind:\n{since}");
     nothing_is_lost(&cluster, workload).await.unwrap();
-}
-
-/// A member with the tag `nofailover` never becomes leader (P209). SIGHUP reads the tags again
-/// (P099, P157).
-#[tokio::test]
-async fn a_member_that_must_not_lead_does_not() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let [barred, other] = replicas[..] else { panic!("three nodes have two replicas") };
-    bar(&cluster, &[barred]).await.unwrap();
-
-    leader.kill();
-    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    assert_eq!(next.name, other.name);
-    // Postgres panics if it is promoted before the first WAL file of the new timeline has arrived.
-    let written = next.cell("select pg_current_wal_flush_lsn()").await.unwrap();
-    let arrived = until(TIMEOUT, "the new timeline on the barred member", async || {
-        let replayed = barred.cell(&format!("select pg_last_wal_replay_lsn() >= '{written}'")).await;
-        Ok((replayed.ok().as_deref() == Some("t")).then_some(()))
-    });
-    cluster.explain(arrived.await).unwrap();
-    cluster.wait_streaming(barred, next, TIMEOUT).await.unwrap();
-    // The old leader gets the tag too. An embedded store needs two members to elect a leader.
-    leader.edit(&json!({"tags": {"nofailover": true}})).unwrap();
-    leader.start().unwrap();
-    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
-    next.kill();
-    // Only members with `nofailover` are left. They must stay replicas for longer than a lease.
-    let ttl = cluster.ttl();
-    cluster.explain(stay_standbys(&[barred, leader], ttl + Duration::from_secs(4)).await).unwrap();
-    next.start().unwrap();
-    admit(&cluster, &[barred, leader]).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

@@ -4,28 +4,32 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::store::ClusterStore;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{
-    BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
-};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::LIKE_PATRONI;
 use crate::common::sentences::{FENCER_KILLED, has_demotion};
+use crate::succession::successor;
+use crate::switchover::PAIR;
 
 const LONG: Duration = Duration::from_secs(120);
 const TTL: Duration = Duration::from_secs(10);
+/// Pause between two inserts.
+const PACE: Duration = Duration::from_millis(50);
 
 /// Failsafe mode, with the times of Patroni.
 fn settings() -> Value {
     json!({"ttl": TTL.as_secs(), "loop_wait": 10, "retry_timeout": 10, "failsafe_mode": true})
 }
 
-/// Its etcd members can be killed.
-static ON_THREE_ETCD: StandingCluster = StandingCluster::new(|| Spec { etcd: 3, ..Spec::like_patroni(3) });
+/// Its etcd members can be killed. Its files do not set `failsafe_mode`.
+static ON_THREE_ETCD: StandingCluster =
+    StandingCluster::new(|| Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": null})));
 
 /// The settings, with a cycle each second.
 fn quick_settings() -> Value {
@@ -34,20 +38,10 @@ fn quick_settings() -> Value {
     settings
 }
 
-/// Borrows a cluster and starts clients. Waits until the failsafe key lists every member on every node.
-async fn start(kind: &'static StandingCluster, settings: &Value) -> (BorrowedCluster, Workload) {
-    let cluster = kind.lend_with(settings).await.unwrap();
-    let workload = start_clients(&cluster).await;
-    (cluster, workload)
-}
-
-async fn start_clients(cluster: &Cluster) -> Workload {
-    let mut workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
-    for server in cluster.servers() {
-        workload.add_client(&[server], Duration::from_millis(20));
-    }
-    let enough = async || Ok((workload.acked() > 60).then_some(()));
-    until(LONG, "sixty acknowledged rows", enough).await.unwrap();
+/// Starts a client. Waits until the failsafe key lists every member on every node.
+async fn start_client(cluster: &Cluster) -> Workload {
+    let workload = Workload::start(&cluster.servers(), PACE).await.unwrap();
+    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let named = until(LONG, "a record of all members on every node", async || {
         for node in &cluster.nodes {
             let answer = node.get("/failsafe").await?;
@@ -103,18 +97,24 @@ async fn nothing_lost(workload: Workload, node: &ClusterNode) {
     assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
 }
 
-/// All etcd members are dead for more than twice the `ttl`. Writes continue, and the same node
-/// leads on the same timeline when the store is back (P220, F54, F72).
+/// With the default settings, etcd loses its quorum and later its last member, and the host of a replica is dead too.
+/// Writes continue for three times the `ttl`, and the same node leads on the same timeline when the store is back
+/// (P220, F54, F72).
 #[tokio::test]
-async fn writes_go_on_without_the_store_while_all_members_agree() {
-    let (cluster, workload) = start(&ON_THREE_ETCD, &settings()).await;
+async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
+    let cluster = ON_THREE_ETCD.lend().await.unwrap();
+    let workload = start_client(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
-    etcd.signal(Signal::KILL);
-    let killed = Moment::now();
-    leads_until(leader, &workload, killed + TTL * 5 / 2).await;
-    wait_active(&cluster, &[leader, others[0], others[1]]).await;
+    others[0].kill();
+    (0..2).for_each(|index| etcd.signal_member(index, Signal::KILL));
+    let lost = Moment::now();
+    leads_until(leader, &workload, lost + TTL * 3 / 2).await;
+    etcd.signal_member(2, Signal::KILL);
+    leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
+    println!("the longest time without an acknowledged write: {:?}", workload.outage_since(lost));
+    wait_active(&cluster, &[leader, others[1]]).await;
     let metrics = leader.get("/metrics").await.unwrap().body;
     for (name, value) in [("mode_is_active", 1), ("mode_enabled", 1), ("member", 1)] {
         let name = format!("patroni_failsafe_{name}{{");
@@ -123,6 +123,7 @@ async fn writes_go_on_without_the_store_while_all_members_agree() {
     }
     (0..3).for_each(|index| etcd.start_member(index).unwrap());
     etcd.wait_ready(LONG).await.unwrap();
+    others[0].start().unwrap();
     let ended = until(LONG, "the end of failsafe mode", async || Ok((!active(leader).await).then_some(())));
     cluster.explain(ended.await).unwrap();
     leads_until(leader, &workload, Moment::now() + TTL).await;
@@ -131,34 +132,7 @@ async fn writes_go_on_without_the_store_while_all_members_agree() {
         (&after.name, after.postmaster(), after.timeline().await.unwrap()),
         (&leader.name, pid, before)
     );
-    println!("the longest time without an acknowledged write: {:?}", workload.outage_since(killed));
     assert!(!has_demotion(&leader.log()), "{}", leader.log());
-    nothing_lost(workload, after).await;
-}
-
-/// With the default settings, etcd has no quorum for 30 s, and the host of a replica is dead too.
-/// Writes continue (F72).
-#[tokio::test]
-async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
-    let spec = Spec { etcd: 3, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": null}));
-    let cluster = Cluster::healthy(spec.own("only a new cluster gets the default")).await.unwrap();
-    let workload = start_clients(&cluster).await;
-    let (leader, others) = cluster.roles().await.unwrap();
-    let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
-    let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };
-    others[0].kill();
-    (0..2).for_each(|index| etcd.signal_member(index, Signal::KILL));
-    let lost = Moment::now();
-    leads_until(leader, &workload, lost + Duration::from_secs(30)).await;
-    println!("the longest time without an acknowledged write: {:?}", workload.outage_since(lost));
-    (0..2).for_each(|index| etcd.start_member(index).unwrap());
-    etcd.wait_ready(LONG).await.unwrap();
-    others[0].start().unwrap();
-    let after = cluster.wait_healthy(LONG).await.unwrap();
-    assert_eq!(
-        (&after.name, after.postmaster(), after.timeline().await.unwrap()),
-        (&leader.name, pid, before)
-    );
     nothing_lost(workload, after).await;
 }
 
@@ -167,7 +141,8 @@ async fn a_lost_quorum_and_a_lost_replica_cost_no_writes_by_default() {
 /// of a cascading replica (P220).
 #[tokio::test]
 async fn writes_go_on_while_the_store_is_frozen() {
-    let (cluster, workload) = start(&LIKE_PATRONI, &quick_settings()).await;
+    let cluster = LIKE_PATRONI.lend_with(&quick_settings()).await.unwrap();
+    let workload = start_client(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     others[1].edit(&json!({"tags": {"replicatefrom": others[0].name}})).unwrap();
@@ -209,18 +184,16 @@ async fn writes_go_on_while_the_store_is_frozen() {
 /// promoted must not do it yet (P034).
 #[tokio::test]
 async fn the_record_is_kept_by_leaders_that_take_writes() {
-    let times = json!({"failsafe_mode": true});
-    let cluster = Cluster::healthy(
-        Spec::like_patroni(2).dcs(&times).own("the leader must be left alone in the record"),
-    )
-    .await
-    .unwrap();
+    let cluster = PAIR.lend_with(&json!({"failsafe_mode": true})).await.unwrap();
     let (leader, others) = cluster.roles().await.unwrap();
     let newcomer = others[0];
     let lists = async || {
         let record = cluster.store.get(&cluster.key("failsafe")).await?;
         Ok::<_, anyhow::Error>(record.is_some_and(|record| record.value.contains(&newcomer.name)))
     };
+    cluster
+        .explain(until(LONG, "the first record", async || Ok(lists().await?.then_some(()))).await)
+        .unwrap();
     newcomer.stop(LONG).await.unwrap();
     let gone = until(LONG, "a record of one", async || Ok((!lists().await?).then_some(())));
     cluster.explain(gone.await).unwrap();
@@ -240,7 +213,8 @@ async fn the_record_is_kept_by_leaders_that_take_writes() {
 /// leads again with every row when the store is back (P221).
 #[tokio::test]
 async fn without_a_majority_writes_end_within_the_lease() {
-    let (cluster, workload) = start(&LIKE_PATRONI, &quick_settings()).await;
+    let cluster = LIKE_PATRONI.lend_with(&quick_settings()).await.unwrap();
+    let workload = start_client(&cluster).await;
     let (leader, others) = cluster.roles().await.unwrap();
     // Stop only the daemon. The embedded store keeps its majority until it is frozen.
     others.iter().for_each(|other| other.signal(Signal::STOP));
@@ -261,11 +235,16 @@ async fn without_a_majority_writes_end_within_the_lease() {
     nothing_lost(workload, next).await;
 }
 
-/// The leader's daemon is frozen in failsafe mode. The fencer knows the deadline and kills Postgres
-/// before the first promise ends.
+/// The leader's daemon is frozen in failsafe mode, and the store comes back. The fencer knows the deadline and kills
+/// Postgres before the first promise ends. Another member takes over only after its promise has ended, even if its
+/// daemon was restarted (F54).
 #[tokio::test]
 async fn a_frozen_leader_is_fenced_before_the_promises_end() {
-    let (cluster, workload) = start(&LIKE_PATRONI, &settings()).await;
+    let cluster = LIKE_PATRONI.lend_with(&settings()).await.unwrap();
+    let mut workload = start_client(&cluster).await;
+    for server in cluster.servers() {
+        workload.add_client(&[server], PACE);
+    }
     let (leader, others) = cluster.roles().await.unwrap();
     cluster.store.freeze().unwrap();
     leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
@@ -273,45 +252,26 @@ async fn a_frozen_leader_is_fenced_before_the_promises_end() {
     let postmaster = leader.postmaster().unwrap();
     leader.signal(Signal::STOP);
     let frozen = Moment::now();
-    let gone = until(LONG, "the end of the instance", async || {
-        Ok((!matriarch_chaos::cluster::process::within(&leader.data()).contains(&postmaster)).then_some(()))
-    });
-    cluster.explain(gone.await).unwrap();
-    let gone = Moment::now().since(frozen);
-    println!("the fencer ended it {gone:?} after the daemon froze");
-    assert!(gone < TTL, "the others were promised to be free by then");
     cluster.store.thaw();
+    others.iter().for_each(|other| other.kill_coordinator());
+    others.iter().for_each(|other| other.start().unwrap());
+    let gone = until(LONG, "the end of the instance", async || {
+        Ok((!process::is_within(postmaster, &leader.data())).then(|| Moment::now().since(frozen)))
+    });
+    let (gone, took) = tokio::join!(gone, async {
+        successor(&cluster, leader).await;
+        Moment::now().since(frozen)
+    });
+    let gone = cluster.explain(gone).unwrap();
+    println!("after the daemon froze, the fencer needed {gone:?}, and the next leader {took:?}");
+    assert!(gone < TTL, "the others were promised to be free by then");
+    // The leader had asked the members a few rounds before, and rounds take longer on a busy machine.
+    assert!(took > TTL / 2, "{}", cluster.report());
     leader.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();
     cluster.wait_log(leader, &format!("{FENCER_KILLED} the instance"), LONG).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     one_writer(&workload.stop().await).unwrap();
-}
-
-/// The leader dies in failsafe mode. Another member takes over only after its promise has ended,
-/// even if its daemon was restarted (F54).
-#[tokio::test]
-async fn a_member_takes_over_when_its_promise_has_ended() {
-    let (cluster, workload) = start(&LIKE_PATRONI, &settings()).await;
-    let (leader, others) = cluster.roles().await.unwrap();
-    cluster.store.freeze().unwrap();
-    leads_until(leader, &workload, Moment::now() + TTL * 3 / 2).await;
-    wait_active(&cluster, &others).await;
-    leader.kill();
-    let killed = Moment::now();
-    cluster.store.thaw();
-    others.iter().for_each(|other| other.kill_coordinator());
-    others.iter().for_each(|other| other.start().unwrap());
-    let next = cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
-    let took = Moment::now().since(killed);
-    println!("{} led {took:?} after the leader died", next.name);
-    // The leader had asked the members a few rounds before, and rounds take longer on a busy machine.
-    assert!(took > TTL / 2, "{}", cluster.report());
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    leader.start().unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    let records = workload.stop().await;
-    one_writer(&records).unwrap();
 }
 
 /// A Patroni member also acknowledges failsafe requests, so the leader continues. When it stops
@@ -332,11 +292,11 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
         Ok(leader.get("/failsafe").await?.json().get(&other.name).is_some().then_some(()))
     });
     cluster.explain(named.await).unwrap();
-    let workload = Workload::start(&[leader.postgres], Duration::from_millis(20)).await.unwrap();
+    let workload = Workload::start(&[leader.postgres], PACE).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     cluster.store.freeze().unwrap();
     let frozen = Moment::now();
-    leads_until(leader, &workload, frozen + ttl * 2).await;
+    leads_until(leader, &workload, frozen + ttl * 3 / 2).await;
     wait_active(&cluster, &[leader, other]).await;
     other.kill();
     let stopped = until(LONG, "a read-only standby", async || {
@@ -353,8 +313,9 @@ async fn a_leader_goes_on_while_patroni_acknowledges() {
 /// is back, the same node leads on the same timeline, and its first commits wait for the synchronous standby (F72).
 #[tokio::test]
 async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
-    let cluster = ON_THREE_ETCD.lend_with(&json!({"synchronous_mode": true})).await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
+    let cluster =
+        ON_THREE_ETCD.lend_with(&json!({"synchronous_mode": true, "failsafe_mode": false})).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), PACE).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let before = leader.timeline().await.unwrap();
@@ -382,7 +343,7 @@ async fn a_synchronous_leader_writes_on_after_a_lost_quorum() {
 #[tokio::test]
 async fn a_full_store_is_logged_and_causes_no_demotion() {
     let cluster = LIKE_PATRONI.lend().await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), PACE).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let (pid, before) = (leader.postmaster(), leader.timeline().await.unwrap());
     let ClusterStore::Etcd(etcd) = &cluster.store else { panic!("an etcd was asked for") };

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::net::ETCD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
-use matriarch_chaos::{Cluster, Spec, Workload, until};
+use matriarch_chaos::{Workload, until};
 use matriarch_core::Reason;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::THREE;
 use crate::common::sentences::{any_member, wait_sentence};
+use crate::{LIKE_PATRONI, THREE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -21,8 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// vote counts only after this standby has stopped replicating from the old leader.
 #[tokio::test]
 async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
-    let spec = Spec::like_patroni(3).dcs(&json!({"synchronous_mode": "quorum"}));
-    let cluster = Cluster::healthy(spec.own("one member reaches the store through a relay")).await.unwrap();
+    let cluster = LIKE_PATRONI.lend_with(&json!({"synchronous_mode": "quorum"})).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (candidate, voter) = (replicas[0], replicas[1]);
     // This standby reaches the store through its own relay, which can be frozen.
@@ -30,6 +29,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     let mut relay = Command::new(&cluster.tools.chaos);
     relay.arg("relay").arg(format!("{way}={}:{ETCD}", cluster.net().address(1))).stdout(Stdio::null());
     let mut relay = relay.spawn().unwrap();
+    let file = std::fs::read(voter.file()).unwrap();
     voter.edit(&json!({"etcd3": {"hosts": [way.to_string()], "use_proxies": true}})).unwrap();
     voter.kill_coordinator();
     voter.start().unwrap();
@@ -40,9 +40,17 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
         Ok(record.filter(|record| both(&record.value) && record.value.contains("\"quorum\":1")))
     });
     cluster.explain(named.await).unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(40)).await.unwrap();
 
-    let lease = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap().lease;
+    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
+    // A new leader counts a vote only if its standby has left the last epoch (F78).
+    for replica in &replicas {
+        let follows = until(TIMEOUT, "a standby that reports the epoch of its leader", async || {
+            let status = replica.get("/patroni").await?.json();
+            Ok((status["patroni"]["replicates_from_epoch"] == json!(key.created)).then_some(()))
+        });
+        cluster.explain(follows.await).unwrap();
+    }
     // Freeze the relay first. Otherwise this standby could take over while the leader is being killed.
     let frozen = i32::try_from(relay.id()).unwrap();
     matriarch_chaos::cluster::process::signal(frozen, Signal::STOP);
@@ -50,7 +58,7 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     let killed = Moment::now();
     // End the leader's lease first. If the standby's member key expired before it, the standby
     // would have no vote.
-    cluster.store.revoke(lease).await.unwrap();
+    cluster.store.revoke(key.lease).await.unwrap();
     let next = cluster.explain(cluster.wait_leader(&[&leader.name], TIMEOUT).await).unwrap();
     println!("{} led {:?} after the leader was killed", next.name, Moment::now().since(killed));
     assert_eq!(next.name, candidate.name);
@@ -59,6 +67,9 @@ async fn a_voter_without_the_store_is_detached_by_the_new_leader() {
     cluster.explain(cluster.wait_streaming(voter, next, TIMEOUT).await).unwrap();
     leader.start().unwrap();
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
+    std::fs::write(voter.file(), file).unwrap();
+    voter.kill_coordinator();
+    voter.start().unwrap();
     relay.kill().unwrap();
     relay.wait().unwrap();
 }

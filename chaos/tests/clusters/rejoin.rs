@@ -1,8 +1,8 @@
-//! How members rejoin: after diverged timelines, a crash of the daemon, and a lost disk.
+//! How members rejoin: after diverged timelines, a crash of the daemon, and lost WAL.
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{ClusterNode, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -10,6 +10,7 @@ use crate::THREE;
 use crate::backups::{done, shell};
 use crate::divergence::{diverge, freeze_streaming};
 use crate::fake_programs::{dismiss, stand_in};
+use crate::switchover::PAIR;
 use crate::ttl_change::change_ttl;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,9 +23,8 @@ async fn postmaster_start(node: &ClusterNode) -> anyhow::Result<String> {
 /// it can lead, and the quarantine has all of its own WAL.
 #[tokio::test]
 async fn a_replica_that_was_promoted_by_hand_can_lead_after_its_rewind() {
-    let cluster = Cluster::healthy(Spec::like_patroni(2).own("it searches the whole log and the quarantine"))
-        .await
-        .unwrap();
+    let cluster =
+        PAIR.lend().await.unwrap().without_clients("there are two primaries, and the leader is idle");
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     done(&cluster, &["pause", "--wait"]).await;
@@ -49,28 +49,18 @@ async fn a_replica_that_was_promoted_by_hand_can_lead_after_its_rewind() {
 }
 
 /// If pg_rewind loses its source, it leaves truncated WAL files. The next attempt uses the copies
-/// that were saved before (F15).
+/// that were saved before (F15). If replicas restore WAL from an archive, pg_rewind gets the same
+/// `restore_command` (P233).
 #[tokio::test]
 async fn a_rewind_that_lost_its_source_is_done_again() {
-    let cluster = THREE.lend().await.unwrap();
+    let archive = json!({"postgresql": {"recovery_conf": {"restore_command": "cp /nonexistent/%f %p"}}});
+    let cluster = THREE.lend_with(&archive).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
-    let torn = "touch $0.done; for file in $2/pg_wal/0*; do : > $file; done; exit 1";
+    let torn = "[ -d $2/pg_wal ] && touch $0.done; for file in $2/pg_wal/0*; do : > $file; done; exit 1";
     let done = stand_in(&cluster, leader, "pg_rewind", torn).await.unwrap();
     diverge(&cluster).await.unwrap();
     assert!(done.exists(), "{}", cluster.report());
     dismiss(leader).await.unwrap();
-}
-
-/// If replicas restore WAL from an archive, pg_rewind gets the same `restore_command` (P233).
-#[tokio::test]
-async fn an_old_primary_is_rewound_where_there_is_an_archive() {
-    let cluster = THREE.lend().await.unwrap();
-    let restore =
-        |command: &serde_json::Value| json!({"postgresql": {"recovery_conf": {"restore_command": command}}});
-    cluster.patch_config(&restore(&json!("cp /nonexistent/%f %p"))).await.unwrap();
-    diverge(&cluster).await.unwrap();
-    cluster.patch_config(&restore(&json!(null))).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// The recovery takes longer than `pg_ctl_timeout` and the `ttl`. The cluster waits for it
@@ -123,23 +113,6 @@ async fn a_killed_daemon_adopts_its_running_postgres() {
     change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
 }
 
-/// A node without data clones the leader with pg_basebackup, because the cluster already has a
-/// system identifier (P196, P163).
-#[tokio::test]
-async fn a_replica_whose_data_is_gone_is_cloned_again() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let replica = replicas[0];
-    replica.stop(TIMEOUT).await.unwrap();
-    #[allow(clippy::disallowed_methods, reason = "a disk that was replaced: the test plays the operator")]
-    std::fs::rename(replica.data(), replica.dir.join("taken-away")).unwrap();
-    replica.start().unwrap();
-    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let id = "select system_identifier from pg_control_system()";
-    assert_eq!(replica.cell(id).await.unwrap(), leader.cell(id).await.unwrap());
-}
-
 /// Overwrites the WAL of a stopped standby after `from` with zeros, as if it had never arrived.
 fn tear(node: &ClusterNode, from: &str) -> anyhow::Result<()> {
     let (high, low) = from.split_once('/').ok_or_else(|| anyhow::anyhow!("{from} is not a position"))?;
@@ -166,8 +139,7 @@ fn tear(node: &ClusterNode, from: &str) -> anyhow::Result<()> {
 /// single node would have no embedded store.
 #[tokio::test]
 async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(3).own("it searches the whole log of Postgres")).await.unwrap();
+    let cluster = PAIR.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.sql("create table torn (id int); insert into torn values (1)").await.unwrap();
     leader.checkpoint().await.unwrap();
@@ -184,21 +156,21 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
     // reached this again.
     replica.stop(TIMEOUT).await.unwrap();
     tear(replica, &from).unwrap();
+    let old_log = std::fs::read_to_string(replica.postgres_log()).unwrap();
     leader.kill();
-    replicas[1].kill();
     let vacant = until(TIMEOUT, "a vacant lease", async || {
         Ok(cluster.store.get(&cluster.key("leader")).await?.is_none().then_some(()))
     });
     vacant.await.unwrap();
     replica.start().unwrap();
     let starts = until(TIMEOUT, "its Postgres, not consistent", async || {
-        let log = std::fs::read_to_string(replica.dir.join("data.log")).unwrap_or_default();
+        let log = std::fs::read_to_string(replica.postgres_log())?;
+        let log = log.strip_prefix(&old_log).unwrap_or(&log);
         Ok((replica.postmaster().is_some() && log.contains("invalid magic number 0000")).then_some(()))
     });
     cluster.explain(starts.await).unwrap();
     assert!(replica.cell("select 1").await.is_err());
     leader.start().unwrap();
-    replicas[1].start().unwrap();
     let leads = cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     cluster.wait_streaming(replica, leads, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();

@@ -10,32 +10,39 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::ONE;
+use crate::store_migration::records_are_backed_up_and_restored;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// In strict mode a commit waits for a standby, but none can join until `post_bootstrap` has ended (F25).
-#[tokio::test]
-async fn post_bootstrap_does_not_wait_for_a_standby_in_strict_mode() {
-    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
-    let cluster =
-        Cluster::in_slot(Spec::like_patroni(2).dcs(&strict).own("it tests the bootstrap")).await.unwrap();
+/// In strict mode a commit waits for a standby, but none can join until `post_bootstrap` has ended (F25). The cluster
+/// has two nodes that have never run. `start` starts the first one.
+pub async fn post_bootstrap_does_not_wait_for_a_standby_in_strict_mode(
+    cluster: &Cluster,
+    start: impl Future<Output = ()>,
+) {
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
     let psql = cluster.tools.postgres.join("psql");
     let command = format!("{} -c 'create table seed as select 7 as n'", psql.display());
-    first.edit(&json!({"bootstrap": {"post_bootstrap": command}})).unwrap();
-    first.start().unwrap();
+    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    first.edit(&json!({"bootstrap": {"post_bootstrap": command, "dcs": strict}})).unwrap();
+    start.await;
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();
     second.start().unwrap();
     cluster.wait_answer(second, "select n from seed", "7", TIMEOUT).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_single_node_is_bootstrapped_and_its_store_is_restored() {
+    let spec = Spec::generated(1).own("it tests the bootstrap, and its store goes back in time");
+    let cluster = Cluster::in_slot(spec).await.unwrap();
+    the_operators_command_runs_once_and_the_socket_is_used(&cluster).await;
+    records_are_backed_up_and_restored(&cluster).await;
+}
+
 /// `post_bootstrap` runs once. It gets the connection string as its last argument and the password
 /// in PGPASSFILE (P192). It may create roles itself, as scripts for Patroni do. With
 /// `use_unix_socket` the daemon connects through the socket (P136).
-#[tokio::test]
-async fn the_operators_command_runs_once_and_the_socket_is_used() {
-    let spec = Spec::generated(1);
-    let cluster = Cluster::in_slot(spec.own("it tests the bootstrap")).await.unwrap();
+async fn the_operators_command_runs_once_and_the_socket_is_used(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     let psql = cluster.tools.postgres.join("psql");
     let (script, out) = (node.dir.join("after.sh"), node.dir.join("after.txt"));

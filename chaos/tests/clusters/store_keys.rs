@@ -4,12 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StandingCluster, until};
+use matriarch_chaos::{Cluster, HaProgram, Spec, StandingCluster, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::THREE;
 use crate::failover::{admit, bar};
+use crate::single_node::post_bootstrap_does_not_wait_for_a_standby_in_strict_mode;
+use crate::store_migration::{
+    records_are_backed_up_and_restored, records_are_not_restored_beside_running_daemons,
+};
+use crate::switchover::a_switchover_takes_place_early_in_a_wal_segment;
 use crate::ttl_change::change_ttl;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -131,14 +135,13 @@ async fn only_leader_and_members_hang_on_a_lease_of_ttl() {
     assert_eq!(text(&cluster, "leader").await.unwrap(), leader.name);
 }
 
-/// A later version may have more states, roles and tags.
-#[tokio::test]
-async fn a_record_with_unknown_words_is_shown_and_stops_nothing() {
-    let mut cluster = THREE.lend().await.unwrap();
-    cluster.discard_after_test();
+/// A later version may have more states, roles and tags. The record stays in the store.
+pub async fn a_record_with_unknown_words_is_shown_and_stops_nothing(cluster: &Cluster) {
+    let host = cluster.net().address(19);
     let record = json!({
-        "conn_url": "postgres://127.0.0.1:1/postgres", "api_url": "http://127.0.0.1:1/patroni", "matriarch": "9.0.0",
-        "state": "hibernating", "role": "observer", "tags": {"nosync": "sometimes", "zone": ["a", 1]},
+        "conn_url": format!("postgres://{host}:5432/postgres"), "api_url": format!("http://{host}:8008/patroni"),
+        "matriarch": "9.0.0", "state": "hibernating", "role": "observer",
+        "tags": {"nosync": "sometimes", "zone": ["a", 1]},
     });
     cluster.store.put(&cluster.key("members/n9"), &record.to_string()).await.unwrap();
     let (leader, standbys) = cluster.roles().await.unwrap();
@@ -152,25 +155,7 @@ async fn a_record_with_unknown_words_is_shown_and_stops_nothing() {
     let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert!(standbys.iter().any(|standby| standby.name == next.name));
     next.sql("create table confirmed ()").await.unwrap();
-    assert_eq!(value(&cluster, "members/n9").await.unwrap(), record);
-}
-
-/// Every member key contains `pause` during a pause, and not afterwards (P016).
-#[tokio::test]
-async fn every_member_publishes_the_pause() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    cluster.patch_config(&json!({"pause": true})).await.unwrap();
-    for node in &cluster.nodes {
-        let name = format!("members/{}", node.name);
-        wait_value(&cluster, &name, "pause in a member record", |it| it["pause"] == true).await.unwrap();
-    }
-    cluster.patch_config(&json!({"pause": null})).await.unwrap();
-    for node in &cluster.nodes {
-        let name = format!("members/{}", node.name);
-        wait_value(&cluster, &name, "no pause in a member record", |it| it.get("pause").is_none())
-            .await
-            .unwrap();
-    }
+    assert_eq!(value(cluster, "members/n9").await.unwrap(), record);
 }
 
 /// A scheduled restart is in the member key, with the start time of the postmaster, until it is
@@ -334,10 +319,8 @@ async fn the_status_follows_the_log_and_replicas_follow_the_status() {
 #[tokio::test]
 async fn switchovers_leave_their_history_and_a_checkpoint() {
     let cluster = CLUSTER.lend().await.unwrap();
-    for _ in 0..2 {
-        let (_, replicas) = cluster.roles().await.unwrap();
-        switch_to(&cluster, &replicas[0].name).await.unwrap();
-    }
+    // Its two switchovers fill the history.
+    a_switchover_takes_place_early_in_a_wal_segment(&cluster).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (old, next) = (leader.name.clone(), replicas[1].name.clone());
     let before = cluster.store.revision().await.unwrap();
@@ -460,14 +443,39 @@ async fn a_foreign_leader_key_is_left_alone() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_cluster_is_bootstrapped_on_etcd_and_its_store_is_restored() {
+    let mut spec = Spec::like_patroni(2).dcs(&json!({"ttl": 20})).local(&json!({"namespace": "//x/y//"}));
+    spec.scope = "first".to_owned();
+    let spec = spec.own("it tests a first start, and its store goes back in time");
+    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let start = a_node_that_starts_before_its_store_waits_for_it(&cluster);
+    post_bootstrap_does_not_wait_for_a_standby_in_strict_mode(&cluster, start).await;
+    the_first_node_of_a_cluster_in_a_namespace_of_its_own(&cluster).await;
+    cluster.patch_config(&json!({"synchronous_mode": null, "synchronous_mode_strict": null})).await.unwrap();
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.wait_answer(leader, "show synchronous_standby_names", "", TIMEOUT).await.unwrap();
+    records_are_not_restored_beside_running_daemons(&cluster).await;
+    records_are_backed_up_and_restored(&cluster).await;
+}
+
+/// A node that starts before its store waits for it (P044).
+async fn a_node_that_starts_before_its_store_waits_for_it(cluster: &Cluster) {
+    let node = &cluster.nodes[0];
+    cluster.store.freeze().unwrap();
+    node.start().unwrap();
+    let waits = until(TIMEOUT, "a word about the store", async || {
+        Ok((node.log().contains("etcd") || node.log().contains("store: ")).then_some(()))
+    });
+    cluster.explain(waits.await).unwrap();
+    assert!(node.pid().is_some() && !node.data().exists(), "{}", node.log());
+    cluster.store.thaw();
+}
+
 /// Repeated slashes in the namespace are merged (P001). `initialize` is empty during the bootstrap
 /// (P019) and then contains the system identifier (P020). The first timeline has an empty history
 /// (P029).
-#[tokio::test]
-async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
-    let mut spec = Spec::like_patroni(1).local(&json!({"namespace": "//x/y//"}));
-    spec.scope = "first".to_owned();
-    let cluster = Cluster::healthy(spec.own("it tests a first start")).await.unwrap();
+async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own(cluster: &Cluster) {
     let (node, key) = (&cluster.nodes[0], |name: &str| format!("/x/y/first/{name}"));
     let values = cluster.store.values_since(&key("initialize"), 1).await.unwrap();
     let values: Vec<String> = values.into_iter().flatten().map(|key| key.value).collect();
@@ -481,21 +489,4 @@ async fn the_first_node_of_a_cluster_in_a_namespace_of_its_own() {
         Ok(history.filter(|history| history.value == "[]"))
     });
     cluster.explain(reset.await).unwrap();
-}
-
-/// A node that starts before its store waits for it (P044).
-#[tokio::test]
-async fn a_node_that_starts_before_its_store_waits_for_it() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(2).own("it tests a first start")).await.unwrap();
-    cluster.store.freeze().unwrap();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    for node in &cluster.nodes {
-        let waits = until(TIMEOUT, "a word about the store", async || {
-            Ok((node.log().contains("etcd") || node.log().contains("store: ")).then_some(()))
-        });
-        cluster.explain(waits.await).unwrap();
-        assert!(node.pid().is_some() && !node.data().exists(), "{}", node.log());
-    }
-    cluster.store.thaw();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }

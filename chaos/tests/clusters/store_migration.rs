@@ -1,14 +1,16 @@
 //! Moves a paused cluster to another store with the commands of `docs/src/operate/store.md#migrate-to-another-store`,
-//! and restores backups of the store. Each test has its own cluster, because it changes it permanently.
+//! and restores backups of the store. That changes a cluster for good, so the restores end tests of a first start.
 
 use std::time::Duration;
 
 use matriarch_chaos::cluster::etcd::EtcdCluster;
 use matriarch_chaos::cluster::setup;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::workload::verified::{CommitSafety, nothing_is_lost, under_writes};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::workload::verified::nothing_is_lost;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_core::{Obstacle, Reason};
+use matriarch_dcs::Moment;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::common::sentences::{ANY, has_sentence, name_of};
@@ -49,14 +51,26 @@ async fn restart(node: &ClusterNode) {
     node.start().unwrap();
 }
 
-/// Moves to etcd and back under writes. Postgres is not restarted, and no acknowledged row is lost.
-/// A daemon whose file still names the old store does not start there.
 #[tokio::test]
-async fn a_paused_cluster_moves_to_another_store_and_back() {
+async fn a_cluster_changes_its_store_under_writes_and_loses_no_row() {
     let cluster = Cluster::healthy(Spec::generated(3).own("it gets another store")).await.unwrap();
-    let _etcd = etcd_beside(&cluster).await;
+    let etcd = etcd_beside(&cluster).await;
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(100)).await.unwrap();
+    a_paused_cluster_moves_to_another_store_and_back(&cluster).await;
+    etcd.signal(Signal::KILL);
+    etcd.forget().await.unwrap();
+    etcd.start_member(0).unwrap();
+    etcd.wait_ready(TIMEOUT).await.unwrap();
+    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
+    no_standby_is_promoted_beside_a_primary_in_the_old_store(&cluster).await;
+    nothing_is_lost(&cluster, workload).await.unwrap();
+}
+
+/// Moves to etcd and back. Postgres is not restarted.
+/// A daemon whose file still names the old store does not start there.
+async fn a_paused_cluster_moves_to_another_store_and_back(cluster: &Cluster) {
     let (leader, others) = cluster.roles().await.unwrap();
-    let before = postmasters(&cluster);
+    let before = postmasters(cluster);
     let raft = |node: &ClusterNode| {
         let file: Value = serde_saphyr::from_str(&std::fs::read_to_string(node.file()).unwrap()).unwrap();
         json!({"raft": file["raft"], "etcd3": null})
@@ -66,39 +80,38 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
         let index = cluster.nodes.iter().position(|other| other.name == node.name).unwrap();
         rafts[index].clone()
     };
-    let etcd3 = |_: &ClusterNode| json!({"raft": null, "etcd3": etcd_section(&cluster)["etcd3"]});
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
+    let etcd3 = |_: &ClusterNode| json!({"raft": null, "etcd3": etcd_section(cluster)["etcd3"]});
 
     // The daemons are the old store, so they run until the records are in the new one.
     let file = cluster.dir().join("to-etcd.json").display().to_string();
-    ctl(&cluster, &["pause", "--wait"]).await;
-    ctl(&cluster, &["store", "dump", "--close", &file]).await;
-    edit(&cluster, etcd3);
-    ctl(&cluster, &["store", "load", &file, "--force"]).await;
+    ctl(cluster, &["pause", "--wait"]).await;
+    ctl(cluster, &["store", "dump", "--close", &file]).await;
+    edit(cluster, etcd3);
+    ctl(cluster, &["store", "load", &file, "--force"]).await;
     for node in std::iter::once(leader).chain(others.iter().copied()) {
         restart(node).await;
     }
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
-    ctl(&cluster, &["resume", "--wait"]).await;
+    ctl(cluster, &["resume", "--wait"]).await;
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    assert_eq!(postmasters(&cluster), before);
+    assert_eq!(postmasters(cluster), before);
 
     // The daemons are the new store. Two of them run as witnesses until it has the records.
     let file = cluster.dir().join("to-raft.json").display().to_string();
-    ctl(&cluster, &["pause", "--wait"]).await;
-    ctl(&cluster, &["store", "dump", "--close", &file]).await;
+    ctl(cluster, &["pause", "--wait"]).await;
+    ctl(cluster, &["store", "dump", "--close", &file]).await;
     restart(others[0]).await;
     assert_eq!(others[0].wait_end(TIMEOUT).await.unwrap(), Some(1));
     let said = others[0].log();
     assert!(said.contains("this cluster has moved to another store"), "{said}");
-    edit(&cluster, raft);
+    edit(cluster, raft);
     for node in [leader, others[1]] {
         assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
     }
     for node in &others {
         node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
     }
-    ctl(&cluster, &["store", "load", &file, "--force"]).await;
+    ctl(cluster, &["store", "load", &file, "--force"]).await;
     for node in &others {
         assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
     }
@@ -106,25 +119,23 @@ async fn a_paused_cluster_moves_to_another_store_and_back() {
         node.start().unwrap();
     }
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
-    ctl(&cluster, &["resume", "--wait"]).await;
-    nothing_is_lost(&cluster, workload).await.unwrap();
-    assert_eq!(postmasters(&cluster), before);
+    ctl(cluster, &["resume", "--wait"]).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert_eq!(postmasters(cluster), before);
 }
 
 /// The standbys use the new store, and the daemon of the primary still uses the old one. After
 /// `resume`, no standby is promoted, because the primary still answers.
-#[tokio::test]
-async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
-    let cluster = Cluster::healthy(Spec::generated(3).own("it gets another store")).await.unwrap();
-    let _etcd = etcd_beside(&cluster).await;
+async fn no_standby_is_promoted_beside_a_primary_in_the_old_store(cluster: &Cluster) {
     let (leader, others) = cluster.roles().await.unwrap();
-    let before = postmasters(&cluster);
-    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
+    let before = postmasters(cluster);
+    let old_logs: Vec<usize> = others.iter().map(|node| node.log().len()).collect();
+    let logs = || others.iter().zip(&old_logs).map(|(node, old)| node.log().split_off(*old));
     let file = cluster.dir().join("dump.json").display().to_string();
-    ctl(&cluster, &["pause", "--wait"]).await;
-    ctl(&cluster, &["store", "dump", "--close", &file]).await;
-    edit(&cluster, |_| json!({"raft": null, "etcd3": etcd_section(&cluster)["etcd3"]}));
-    ctl(&cluster, &["store", "load", &file, "--force"]).await;
+    ctl(cluster, &["pause", "--wait"]).await;
+    ctl(cluster, &["store", "dump", "--close", &file]).await;
+    edit(cluster, |_| json!({"raft": null, "etcd3": etcd_section(cluster)["etcd3"]}));
+    ctl(cluster, &["store", "load", &file, "--force"]).await;
     for node in &others {
         restart(node).await;
     }
@@ -137,30 +148,26 @@ async fn no_standby_is_promoted_beside_a_primary_in_the_old_store() {
     let not_eligible =
         Reason::NotEligible(Obstacle::PrimaryAlive(name_of(leader))).to_string().replace(&why, ANY);
     let waits = until(TIMEOUT, &why, async || {
-        let have_asked = others.iter().all(|node| has_sentence(&node.log(), &not_eligible));
-        Ok((have_asked && others.iter().any(|node| node.log().contains(&why))).then_some(()))
+        let have_asked = logs().all(|log| has_sentence(&log, &not_eligible));
+        Ok((have_asked && logs().any(|log| log.contains(&why))).then_some(()))
     });
     cluster.explain(waits.await).unwrap();
     // Between its two stores, the daemon of the primary does not answer.
     assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
     let why = Obstacle::PrimarySilent(name_of(leader)).to_string();
-    let waits =
-        until(TIMEOUT, &why, async || Ok(others.iter().any(|node| node.log().contains(&why)).then_some(())));
+    let waits = until(TIMEOUT, &why, async || Ok(logs().any(|log| log.contains(&why)).then_some(())));
     cluster.explain(waits.await).unwrap();
     leader.start().unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(cluster.roles().await.unwrap().0.name, leader.name);
-    assert_eq!(postmasters(&cluster), before);
+    assert_eq!(postmasters(cluster), before);
 }
 
 /// A backup is not restored while a daemon runs, even if the leader's host is dead. If all daemons
-/// were killed, the restore waits until their leases have expired.
-#[tokio::test]
-async fn records_are_not_restored_beside_running_daemons() {
-    let spec = Spec::like_patroni(2).dcs(&json!({"ttl": 20}));
-    let cluster = Cluster::healthy(spec.own("it gets another store")).await.unwrap();
+/// were killed, the restore waits until their leases have expired. The cluster has two members and etcd.
+pub async fn records_are_not_restored_beside_running_daemons(cluster: &Cluster) {
     let file = cluster.dir().join("dump.json").display().to_string();
-    ctl(&cluster, &["store", "dump", &file]).await;
+    ctl(cluster, &["store", "dump", &file]).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     leader.kill();
     let load = async || cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
@@ -176,45 +183,42 @@ async fn records_are_not_restored_beside_running_daemons() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
-/// Backs up and restores the cluster's keys, in etcd and in the embedded store. The restore is
-/// refused while a leader exists, or if the backup is older than the store.
-#[tokio::test]
-async fn records_are_backed_up_and_restored() {
-    for spec in [Spec::like_patroni(1), Spec::generated(1)] {
-        let embedded = spec.etcd == 0;
-        let cluster = Cluster::healthy(spec.own("it gets another store")).await.unwrap();
-        let node = &cluster.nodes[0];
-        cluster.patch_config(&json!({"loop_wait": 2})).await.unwrap();
-        let file = cluster.dir().join("dump.json").display().to_string();
-        let done = cluster.matriarchctl(&["store", "dump", &file]).await.unwrap();
-        assert_eq!(done.code, Some(0), "{}", done.err);
-        cluster.patch_config(&json!({"loop_wait": 3})).await.unwrap();
-        let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
-        assert_eq!(done.code, Some(1));
-        assert!(done.err.contains("n1 holds the leader lease"), "{}", done.err);
-
-        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
-        if embedded {
-            // Run only the store of this node, not its Postgres.
-            node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
-        }
-        let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
-        assert_eq!(done.code, Some(0), "{}", done.err);
-        if embedded {
-            assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
-        }
-        node.start().unwrap();
-        cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-        let config = node.get("/config").await.unwrap().json();
-        assert_eq!(config["loop_wait"], 2, "{config}");
-
-        // There was a leader after the first restore, so the backup is older than the store now.
-        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
-        if embedded {
-            node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
-        }
-        let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
-        assert_eq!(done.code, Some(1));
-        assert!(done.err.contains("the file is older than the store"), "{}", done.err);
+/// Backs up and restores the cluster's keys, in etcd or in an embedded store of one member. The restore is refused
+/// while a leader exists, or if the backup is older than the store.
+pub async fn records_are_backed_up_and_restored(cluster: &Cluster) {
+    let embedded = cluster.spec.etcd == 0;
+    let (node, standbys) = cluster.roles().await.unwrap();
+    for standby in standbys {
+        standby.stop(TIMEOUT).await.unwrap();
     }
+    cluster.patch_config(&json!({"loop_wait": 2})).await.unwrap();
+    let file = cluster.dir().join("backup.json").display().to_string();
+    ctl(cluster, &["store", "dump", &file]).await;
+    cluster.patch_config(&json!({"loop_wait": 3})).await.unwrap();
+    let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
+    assert_eq!(done.code, Some(1));
+    assert!(done.err.contains(&format!("{} holds the leader lease", node.name)), "{}", done.err);
+
+    assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
+    if embedded {
+        // Run only the store of this node, not its Postgres.
+        node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
+    }
+    ctl(cluster, &["store", "load", &file, "--force"]).await;
+    if embedded {
+        assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
+    }
+    node.start().unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
+    let config = node.get("/config").await.unwrap().json();
+    assert_eq!(config["loop_wait"], 2, "{config}");
+
+    // There was a leader after the first restore, so the backup is older than the store now.
+    assert_eq!(node.stop(TIMEOUT).await.unwrap(), Some(0));
+    if embedded {
+        node.start_with(&["witness".to_owned(), node.file().display().to_string()], &[]).unwrap();
+    }
+    let done = cluster.matriarchctl(&["store", "load", &file, "--force"]).await.unwrap();
+    assert_eq!(done.code, Some(1));
+    assert!(done.err.contains("the file is older than the store"), "{}", done.err);
 }

@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
-use matriarch_chaos::{Cluster, Spec, Workload, until};
+use matriarch_chaos::{Cluster, Spec, StandingCluster, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{LIKE_PATRONI, THREE};
+use crate::THREE;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// For tests in which the only standby is the last copy, and etcd outlives both members.
+pub static PAIR: StandingCluster = StandingCluster::new(|| Spec::like_patroni(2));
 
 /// After a change of the timeline, each standby receives the current WAL segment again from its beginning. A switch to
 /// the next segment sends the standbys the unused rest instead, so it only helps if that is less. With
 /// `archive_mode`, which a generated cluster has, PostgreSQL switches at each shutdown.
-#[tokio::test]
-async fn a_switchover_takes_place_early_in_a_wal_segment() {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
+pub async fn a_switchover_takes_place_early_in_a_wal_segment(cluster: &Cluster) {
     for (written, expected) in [(10_000_000, 0..2_000_000), (3_000_000, 3_000_000..5_000_000)] {
         let (leader, replicas) = cluster.roles().await.unwrap();
         leader.sql("select pg_switch_wal()").await.unwrap();
@@ -124,24 +125,6 @@ async fn a_switchover_can_be_scheduled_taken_back_and_happens_in_time() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
-/// A failover request that names the leader is a switchover (P093). The old format
-/// `leader:candidate` in the store also works (P031).
-#[tokio::test]
-async fn a_failover_with_a_leader_and_the_colon_form_switch_over() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let body = json!({"leader": leader.name, "candidate": replicas[0].name});
-    let answer = leader.send("POST", "/failover", &body).await.unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.body);
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let request = format!("{}:{}", leader.name, replicas[0].name);
-    cluster.store.put(&cluster.key("failover"), &request).await.unwrap();
-    cluster.wait_leader(&[&leader.name, &replicas[1].name], TIMEOUT).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-}
-
 /// A standby that does not answer must not delay a switchover or a restart. By default Postgres
 /// would wait for it until `wal_sender_timeout`, one minute.
 #[tokio::test]
@@ -170,71 +153,51 @@ async fn a_standby_that_does_not_answer_holds_up_no_stop() {
     assert!(Moment::now().since(began) < Duration::from_secs(50), "{}", cluster.report());
 
     // After a restart of the leader no standby streams from it yet. The switchover waits until one
-    // does.
+    // does. A request for a failover that names the leader is a switchover too (P093).
     let body = json!({"leader": candidate.name, "candidate": leader.name});
-    let answer = candidate.send("POST", "/switchover", &body).await.unwrap();
+    let answer = candidate.send("POST", "/failover", &body).await.unwrap();
     assert_eq!(answer.status, 200, "{} {}", answer.body, cluster.report());
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
 }
 
 /// Before a switchover the leader runs a checkpoint, which can take minutes. Until it stops, it
-/// accepts writes, health checks report it as primary, and other requests work.
+/// accepts writes, health checks report it as primary, and other requests work. The request has the old
+/// format `leader:candidate` (P031).
 #[tokio::test]
 async fn the_checkpoint_before_a_switchover_costs_no_writes() {
     let cluster = THREE.lend().await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(2)).await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(100)).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let sql = "select pid from pg_stat_activity where backend_type = 'checkpointer'";
     let checkpointer = leader.cell(sql).await.unwrap().parse().unwrap();
     process::signal(checkpointer, Signal::STOP);
-    let body = json!({"leader": leader.name, "candidate": replicas[0].name});
-    let watched = async {
-        let waits = until(TIMEOUT, "the checkpoint", async || {
-            let sql = "select count(*) from pg_stat_activity where query = 'CHECKPOINT' and state = 'active'";
-            Ok((leader.cell(sql).await? != "0").then_some(()))
-        });
-        cluster.explain(waits.await).unwrap();
-        let began = Moment::now();
-        let patch = json!({"postgresql": {"parameters": {"work_mem": "5MB"}}});
-        cluster.patch_config(&patch).await.unwrap();
-        let set = cluster.wait_answer(leader, "show work_mem", "5MB", TIMEOUT).await;
-        let past = async || Ok((Moment::now().since(began) > Duration::from_secs(4)).then_some(()));
-        until(TIMEOUT, "four seconds", past).await.unwrap();
-        let serves =
-            until(TIMEOUT, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
-        let serves = serves.await;
-        let writes = workload.wait_acks_after(Moment::now(), TIMEOUT).await;
-        process::signal(checkpointer, Signal::CONT);
-        cluster.explain(set.and(serves).and(writes)).unwrap();
-    };
-    // On a slow machine the request may time out before the checkpoint has ended.
-    let (answer, ()) = tokio::join!(leader.send("POST", "/switchover", &body), watched);
-    println!("{}", answer.unwrap().body);
+    let request = format!("{}:{}", leader.name, replicas[0].name);
+    cluster.store.put(&cluster.key("failover"), &request).await.unwrap();
+    let waits = until(TIMEOUT, "the checkpoint", async || {
+        let sql = "select count(*) from pg_stat_activity where query = 'CHECKPOINT' and state = 'active'";
+        Ok((leader.cell(sql).await? != "0").then_some(()))
+    });
+    cluster.explain(waits.await).unwrap();
+    let began = Moment::now();
+    let patch = json!({"postgresql": {"parameters": {"work_mem": "5MB"}}});
+    cluster.patch_config(&patch).await.unwrap();
+    let set = cluster.wait_answer(leader, "show work_mem", "5MB", TIMEOUT).await;
+    let past = async || Ok((Moment::now().since(began) > Duration::from_secs(4)).then_some(()));
+    until(TIMEOUT, "four seconds", past).await.unwrap();
+    let serves =
+        until(TIMEOUT, "the primary", async || Ok((leader.code("/primary").await == 200).then_some(())));
+    let serves = serves.await;
+    let writes = workload.wait_acks_after(Moment::now(), TIMEOUT).await;
+    process::signal(checkpointer, Signal::CONT);
+    cluster.explain(set.and(serves).and(writes)).unwrap();
     cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, replicas[0].name);
-}
-
-/// A shutdown sends the last WAL only to connected standbys. Just after a restart of the primary, there are none.
-#[tokio::test]
-async fn sigterm_just_after_a_restart_loses_no_commit() {
-    let slow = json!({"postgresql": {"parameters": {"wal_retrieve_retry_interval": "2s"}}});
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(2).dcs(&slow).own("its only standby must be the last copy"))
-            .await
-            .unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    assert_eq!(leader.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
-    leader.sql("create table kept as select 1 as id").await.unwrap();
-    leader.stop(TIMEOUT).await.unwrap();
-    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    assert_eq!(cluster.explain(replicas[0].cell("select id from kept").await).unwrap(), "1");
 }
 
 /// All daemons get SIGTERM when a whole cluster is stopped. Then no standby will connect.
 #[tokio::test]
 async fn a_stopping_leader_does_not_wait_for_a_member_that_stops_too() {
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(2).own("its only standby must be the last copy")).await.unwrap();
+    let cluster = PAIR.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let user = leader.cell("select usename from pg_stat_replication").await.unwrap();
     leader.sql(&format!("alter role {user} nologin")).await.unwrap();
@@ -243,5 +206,9 @@ async fn a_stopping_leader_does_not_wait_for_a_member_that_stops_too() {
     cluster.wait_log(leader, "waiting for a standby", TIMEOUT).await.unwrap();
     replicas[0].stop(TIMEOUT).await.unwrap();
     assert_eq!(leader.wait_end(TIMEOUT).await.unwrap(), Some(0));
-    assert!(!leader.whole_log().contains("may lack the last commits"), "{}", cluster.report());
+    assert!(!leader.log().contains("may lack the last commits"), "{}", cluster.report());
+
+    leader.start().unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
+    leader.sql(&format!("alter role {user} login")).await.unwrap();
 }

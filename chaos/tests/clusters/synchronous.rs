@@ -1,45 +1,22 @@
 //! Synchronous replication: after any failover no acknowledged row is missing, and only synchronous
 //! standbys are promoted.
-//! Each test sets its own mode. The clusters use etcd, because most of the nodes die.
+//! The scenarios `synchronous-*` play the orders in which members can fail.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::workload::verified::nothing_is_lost;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Workload, until};
+use matriarch_chaos::{Cluster, ClusterNode, Workload, until};
 use matriarch_dcs::Moment;
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::succession::stay_standbys;
 use crate::{LIKE_PATRONI, ON_ETCD, THREE};
 
 /// Time limit of a recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two inserts.
 const PACE: Duration = Duration::from_millis(15);
-
-/// Borrows the cluster and sets the mode. Waits until the sync key contains this number of
-/// standbys.
-async fn lend(mode: &Value, standbys: usize) -> BorrowedCluster {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
-    let mut patch = json!({
-        "synchronous_mode": null, "synchronous_mode_strict": null, "synchronous_node_count": null,
-        "postgresql": {"parameters": {"synchronous_standby_names": null}},
-    });
-    for (key, value) in mode.as_object().unwrap() {
-        patch[key] = value.clone();
-    }
-    // Wait until the sync key of the previous test is gone.
-    let forgotten = until(TIMEOUT, "the end of the record of before", async || {
-        Ok(record(&cluster).await?.is_none().then_some(()))
-    });
-    cluster.explain(forgotten.await).unwrap();
-    cluster.patch_config(&patch).await.unwrap();
-    wait_standbys(&cluster, standbys).await;
-    cluster
-}
 
 /// The sync key: leader, quorum and standbys.
 async fn record(cluster: &Cluster) -> anyhow::Result<Option<(String, u64, Vec<String>)>> {
@@ -77,17 +54,6 @@ fn named<'a>(cluster: &'a Cluster, name: &str) -> &'a ClusterNode {
     cluster.nodes.iter().find(|node| node.name == name).unwrap()
 }
 
-/// Checks that these nodes stay standbys for longer than a lease.
-async fn has_no_leader(cluster: &Cluster, running: &[&ClusterNode]) {
-    for node in running {
-        let runs = until(TIMEOUT, "a running standby", async || {
-            Ok((node.get("/patroni").await?.json()["state"] == "running").then_some(()))
-        });
-        cluster.explain(runs.await).unwrap();
-    }
-    cluster.explain(stay_standbys(running, cluster.ttl() + Duration::from_secs(4)).await).unwrap();
-}
-
 /// Several leaders die under writes. Each time the synchronous standby takes over, not the other
 /// one, and no acknowledged row is missing (P247, P254, P032).
 #[tokio::test]
@@ -113,59 +79,6 @@ async fn the_synchronous_standby_leads_after_every_leader_without_loss() {
         leader.start().unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
-    nothing_is_lost(&cluster, workload).await.unwrap();
-}
-
-/// If the synchronous standby is lost, the other one replaces it. If that is lost too, commits no
-/// longer wait. Then only this leader may lead, however long it is away (P247, F135).
-#[tokio::test]
-async fn a_lost_standby_is_replaced_and_the_last_one_leaves_the_leader_alone() {
-    let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
-    let workload = under_writes(&cluster).await;
-    let (leader, _) = cluster.roles().await.unwrap();
-    let first = wait_standbys(&cluster, 1).await;
-    named(&cluster, &first[0]).kill();
-    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-    let second = until(TIMEOUT, "the other standby in its place", async || {
-        let found = record(&cluster).await?.map(|(.., names)| names).unwrap_or_default();
-        Ok((found.len() == 1 && found != first).then_some(found))
-    });
-    let second = cluster.explain(second.await).unwrap();
-    named(&cluster, &second[0]).kill();
-    wait_standbys(&cluster, 0).await;
-    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-    leader.kill();
-    for name in [&first[0], &second[0]] {
-        named(&cluster, name).start().unwrap();
-    }
-    has_no_leader(&cluster, &cluster.others(leader)).await;
-    leader.start().unwrap();
-    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
-    nothing_is_lost(&cluster, workload).await.unwrap();
-}
-
-/// With `synchronous_mode_strict` commits wait while there is no standby (P248).
-#[tokio::test]
-async fn strict_commits_wait_for_a_standby() {
-    let cluster = lend(&json!({"synchronous_mode": true, "synchronous_mode_strict": true}), 1).await;
-    let workload = under_writes(&cluster).await;
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    for replica in &replicas {
-        replica.kill();
-    }
-    let said = until(TIMEOUT, "the reason why commits wait", async || {
-        let why = leader.get("/why").await?.json();
-        Ok(why.to_string().contains("no standby can acknowledge them").then_some(()))
-    });
-    cluster.explain(said.await).unwrap();
-    let (since, before) = (Moment::now(), workload.acked());
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    assert_eq!(workload.acked_since(since), 0, "{before} before\n{}", cluster.report());
-    for replica in &replicas {
-        replica.start().unwrap();
-    }
-    cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-    wait_standbys(&cluster, 1).await;
     nothing_is_lost(&cluster, workload).await.unwrap();
 }
 
@@ -262,72 +175,24 @@ async fn after_a_crash_no_client_reads_unreplicated_rows() {
     assert_eq!(cluster.explain(seen.await).unwrap(), "1");
 }
 
-/// In quorum mode one of two standbys must confirm a commit. After the leader's death either may
-/// lead if both can be compared. A single one may not (P249, P250).
 #[tokio::test]
-async fn a_quorum_elects_and_less_than_one_does_not() {
-    let cluster = lend(&json!({"synchronous_mode": "quorum"}), 2).await;
-    let workload = under_writes(&cluster).await;
-    for _ in 0..2 {
-        let standbys = wait_standbys(&cluster, 2).await;
-        let (leader, _) = cluster.roles().await.unwrap();
-        let wanted = format!("ANY 1 ({})", standbys.join(","));
-        cluster.wait_answer(leader, "show synchronous_standby_names", &wanted, TIMEOUT).await.unwrap();
-        assert_eq!(record(&cluster).await.unwrap().unwrap().1, 1);
-        leader.kill();
-        let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-        cluster.explain(workload.wait_acks_after(Moment::now(), TIMEOUT).await).unwrap();
-        leader.start().unwrap();
-        cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
-    }
-    let standbys = wait_standbys(&cluster, 2).await;
-    let (leader, _) = cluster.roles().await.unwrap();
-    // A frozen leader does not take the standby out of the record.
-    leader.signal(Signal::STOP);
-    named(&cluster, &standbys[0]).kill();
-    leader.kill();
-    has_no_leader(&cluster, &[named(&cluster, &standbys[1])]).await;
-    named(&cluster, &standbys[0]).start().unwrap();
-    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    leader.start().unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
-}
-
-/// The leader key is deleted while the leader's daemon is frozen, so its Postgres still accepts
-/// writes. Standbys that vote for the new leader no longer confirm these writes (F78).
-#[tokio::test]
-async fn writes_after_a_deleted_leader_key_are_not_acknowledged_by_a_quorum() {
-    let cluster = lend(&json!({"synchronous_mode": "quorum"}), 2).await;
-    let workload = under_writes(&cluster).await;
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    for replica in replicas {
-        let replicates_from_epoch =
-            until(TIMEOUT, "a standby that replicates_from_epoch the leader", async || {
-                let status = replica.get("/patroni").await?.json();
-                Ok((status["patroni"]["replicates_from_epoch"] == json!(key.created)).then_some(()))
-            });
-        cluster.explain(replicates_from_epoch.await).unwrap();
-    }
-    leader.signal(Signal::STOP);
-    cluster.store.delete(&cluster.key("leader")).await.unwrap();
-    let deleted = Moment::now();
-    cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    println!("another member led {:?} after the key was deleted", Moment::now().since(deleted));
-    leader.signal(Signal::CONT);
-    nothing_is_lost(&cluster, workload).await.unwrap();
+async fn the_leader_keeps_one_synchronous_standby_until_the_mode_ends() {
+    let cluster = LIKE_PATRONI.lend_with(&json!({"synchronous_mode": true})).await.unwrap();
+    wait_standbys(&cluster, 1).await;
+    a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it(&cluster).await;
+    a_foreign_walsender_with_a_members_name_is_terminated(&cluster).await;
+    a_standby_that_does_not_replay_is_replaced(&cluster).await;
+    turning_synchronous_mode_off_restores_the_operators_list(&cluster).await;
 }
 
 /// The health checks for synchronous and asynchronous standbys (P058, P059, P060, P061). A
 /// switchover is possible only to the synchronous standby (P088). Both ctl tools show the role.
-#[tokio::test]
-async fn a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it() {
-    let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
-    let workload = under_writes(&cluster).await;
-    let standbys = wait_standbys(&cluster, 1).await;
+async fn a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it(cluster: &Cluster) {
+    let workload = under_writes(cluster).await;
+    let standbys = wait_standbys(cluster, 1).await;
     let (leader, replicas) = cluster.roles().await.unwrap();
     let other = replicas.iter().find(|node| node.name != standbys[0]).unwrap();
-    let standby = named(&cluster, &standbys[0]);
+    let standby = named(cluster, &standbys[0]);
     let codes = until(TIMEOUT, "the answers of a synchronous and of an asynchronous standby", async || {
         let mut codes = Vec::new();
         for (path, wanted) in [
@@ -359,46 +224,13 @@ async fn a_switchover_goes_to_the_synchronous_standby_and_all_members_show_it() 
     let answer = leader.send("POST", "/switchover", &json!({"leader": leader.name})).await.unwrap();
     assert_eq!(answer.body, format!("Successfully switched over to \"{}\"", standby.name));
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
-}
-
-/// If synchronous mode is switched off, the sync key is deleted and the operator's own
-/// `synchronous_standby_names` applies again (P033, P256). A manual failover to an asynchronous
-/// member works (P092, P255).
-#[tokio::test]
-async fn turning_synchronous_mode_off_restores_the_operators_list() {
-    let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let standbys = wait_standbys(&cluster, 1).await;
-    let other = replicas.iter().find(|node| node.name != standbys[0]).unwrap();
-    let answer = leader.send("POST", "/failover", &json!({"candidate": other.name})).await.unwrap();
-    assert_eq!(answer.body, format!("Successfully failed over to \"{}\"", other.name));
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    wait_standbys(&cluster, 1).await;
-
-    let own = json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 1 (*)"}}});
-    cluster.patch_config(&own).await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    let said =
-        cluster.matriarchctl(&["edit-config", "--force", "-s", "synchronous_mode=false"]).await.unwrap();
-    assert_eq!(said.code, Some(0), "{said:?}");
-    let restored = until(TIMEOUT, "the operator's own list", async || {
-        let shown = leader.cell("show synchronous_standby_names").await?;
-        Ok((shown == "ANY 1 (*)" && record(&cluster).await?.is_none()).then_some(()))
-    });
-    cluster.explain(restored.await).unwrap();
-    let said =
-        cluster.matriarchctl(&["edit-config", "--force", "-s", "synchronous_mode=quorum"]).await.unwrap();
-    assert_eq!(said.code, Some(0), "{said:?}");
-    wait_standbys(&cluster, 2).await;
+    nothing_is_lost(cluster, workload).await.unwrap();
 }
 
 /// Another program streams with a member's name but without its slot. The leader ends its
 /// connection (F133).
-#[tokio::test]
-async fn a_foreign_walsender_with_a_members_name_is_terminated() {
-    let cluster = lend(&json!({"synchronous_mode": true}), 1).await;
-    let standbys = wait_standbys(&cluster, 1).await;
+async fn a_foreign_walsender_with_a_members_name_is_terminated(cluster: &Cluster) {
+    let standbys = wait_standbys(cluster, 1).await;
     let (leader, _) = cluster.roles().await.unwrap();
     let aside = cluster.dir().join("stranger");
     std::fs::create_dir_all(&aside).unwrap();
@@ -445,26 +277,59 @@ async fn a_foreign_walsender_with_a_members_name_is_terminated() {
             .and(metric("matriarch_foreign_walsender_longest_seconds{")))
     });
     cluster.explain(told.await).unwrap();
-    wait_standbys(&cluster, 1).await;
+    wait_standbys(cluster, 1).await;
 }
 
 /// With `remote_apply` a synchronous standby is replaced if it does not replay its WAL (P251).
-#[tokio::test]
-async fn a_standby_that_does_not_replay_is_replaced() {
+async fn a_standby_that_does_not_replay_is_replaced(cluster: &Cluster) {
     let replay = json!({"parameters": {"synchronous_commit": "remote_apply"}});
-    let mode = json!({"synchronous_mode": true, "maximum_lag_on_syncnode": 4000, "postgresql": replay});
-    let cluster = lend(&mode, 1).await;
+    cluster.patch_config(&json!({"maximum_lag_on_syncnode": 4000, "postgresql": replay})).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
-    let stuck = wait_standbys(&cluster, 1).await;
-    named(&cluster, &stuck[0]).sql("select pg_wal_replay_pause()").await.unwrap();
+    cluster.wait_answer(leader, "show synchronous_commit", "remote_apply", TIMEOUT).await.unwrap();
+    let stuck = wait_standbys(cluster, 1).await;
+    named(cluster, &stuck[0]).sql("select pg_wal_replay_pause()").await.unwrap();
     let much = "set synchronous_commit = local; create table much as select generate_series(1, 9999)";
     leader.sql(much).await.unwrap();
     let other = until(TIMEOUT, "the other standby", async || {
-        Ok(record(&cluster).await?.filter(|(.., names)| names.len() == 1 && *names != stuck).map(drop))
+        Ok(record(cluster).await?.filter(|(.., names)| names.len() == 1 && *names != stuck).map(drop))
     });
     cluster.explain(other.await).unwrap();
-    named(&cluster, &stuck[0]).sql("select pg_wal_replay_resume()").await.unwrap();
+    named(cluster, &stuck[0]).sql("select pg_wal_replay_resume()").await.unwrap();
     let usual =
         json!({"maximum_lag_on_syncnode": null, "postgresql": {"parameters": {"synchronous_commit": null}}});
     cluster.patch_config(&usual).await.unwrap();
+    cluster.wait_answer(leader, "show synchronous_commit", "on", TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+}
+
+/// If synchronous mode is switched off, the sync key is deleted and the operator's own
+/// `synchronous_standby_names` applies again (P033, P256). A manual failover to an asynchronous
+/// member works (P092, P255). In quorum mode one of two standbys must confirm a commit (P249).
+async fn turning_synchronous_mode_off_restores_the_operators_list(cluster: &Cluster) {
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let standbys = wait_standbys(cluster, 1).await;
+    let other = replicas.iter().find(|node| node.name != standbys[0]).unwrap();
+    let answer = leader.send("POST", "/failover", &json!({"candidate": other.name})).await.unwrap();
+    assert_eq!(answer.body, format!("Successfully failed over to \"{}\"", other.name));
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    wait_standbys(cluster, 1).await;
+
+    let own = json!({"postgresql": {"parameters": {"synchronous_standby_names": "ANY 1 (*)"}}});
+    cluster.patch_config(&own).await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
+    let said =
+        cluster.matriarchctl(&["edit-config", "--force", "-s", "synchronous_mode=false"]).await.unwrap();
+    assert_eq!(said.code, Some(0), "{said:?}");
+    let restored = until(TIMEOUT, "the operator's own list", async || {
+        let shown = leader.cell("show synchronous_standby_names").await?;
+        Ok((shown == "ANY 1 (*)" && record(cluster).await?.is_none()).then_some(()))
+    });
+    cluster.explain(restored.await).unwrap();
+    let said =
+        cluster.matriarchctl(&["edit-config", "--force", "-s", "synchronous_mode=quorum"]).await.unwrap();
+    assert_eq!(said.code, Some(0), "{said:?}");
+    let wanted = format!("ANY 1 ({})", wait_standbys(cluster, 2).await.join(","));
+    cluster.wait_answer(leader, "show synchronous_standby_names", &wanted, TIMEOUT).await.unwrap();
+    let voted = async || Ok(record(cluster).await?.filter(|(_, quorum, _)| *quorum == 1));
+    cluster.explain(until(TIMEOUT, "a quorum of one in the record", voted).await).unwrap();
 }

@@ -57,10 +57,16 @@ async fn replicate(leader: &ClusterNode, standby: &ClusterNode, table: &str) -> 
     Ok(end.parse()?)
 }
 
-/// A standby has read the history of a leader that died at once. The next leader continues the timeline before it.
 #[tokio::test]
-async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
+async fn standbys_get_past_files_of_unused_timelines() {
     let cluster = Cluster::healthy(Spec::generated(3).own("it needs the first timeline")).await.unwrap();
+    let (founder, _) = cluster.roles().await.unwrap();
+    a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted(&cluster).await;
+    the_first_segment_of_a_later_timeline_is_completed(&cluster, founder).await;
+}
+
+/// A standby has read the history of a leader that died at once. The next leader continues the timeline before it.
+async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted(cluster: &Cluster) {
     let (first, replicas) = cluster.roles().await.unwrap();
     let (next, misled) = (replicas[0], replicas[1]);
     shell(&misled.data(), r"printf '1\t0/F000000\tno recovery target specified\n' > pg_wal/00000002.history");
@@ -78,17 +84,14 @@ async fn a_standby_that_is_aimed_at_an_abandoned_timeline_is_restarted() {
     assert!(has_sentence(&misled.whole_log(), &stuck), "{}", cluster.report());
 }
 
-/// The daemon completes such a segment before a promotion, and before a start.
-#[tokio::test]
-async fn the_first_segment_of_a_later_timeline_is_completed() {
-    let cluster = Cluster::healthy(Spec::generated(2).own("it needs the first timeline")).await.unwrap();
-    let (first, replicas) = cluster.roles().await.unwrap();
-    let second = replicas[0];
+/// The daemon completes an [`UnusedTimeline`] before the promotion of the standby `second`, and before a start.
+async fn the_first_segment_of_a_later_timeline_is_completed(cluster: &Cluster, second: &ClusterNode) {
+    let first = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let switch = replicate(first, second, "before_promotion").await.unwrap();
     // In the present segment, the daemon would count the standby as being on the unused timeline.
     first.sql("select pg_switch_wal()").await.unwrap();
     replicate(first, second, "next_segment").await.unwrap();
-    let unused = UnusedTimeline::create(second, (1, 9), switch).unwrap();
+    let unused = UnusedTimeline::create(second, (first.timeline().await.unwrap(), 9), switch).unwrap();
     let body = json!({"leader": first.name, "candidate": second.name});
     assert_eq!(first.send("POST", "/switchover", &body).await.unwrap().status, 200);
     cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
@@ -100,7 +103,7 @@ async fn the_first_segment_of_a_later_timeline_is_completed() {
     let script =
         format!("LC_ALL=C '{}' . | sed -n 's/^Minimum recovery ending location: *//p'", program.display());
     let switch = shell(&first.data(), &script).parse().unwrap();
-    let unused = UnusedTimeline::create(first, (2, 9), switch).unwrap();
+    let unused = UnusedTimeline::create(first, (second.timeline().await.unwrap(), 9), switch).unwrap();
     first.start().unwrap();
     let started = until(TIMEOUT, "the standby", async || first.cell("select 1").await.map(Some));
     cluster.explain(started.await).unwrap();

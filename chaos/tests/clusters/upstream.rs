@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, until};
 use matriarch_core::Reason;
 use serde_json::{Value, json};
 
@@ -47,9 +47,7 @@ async fn a_replica_follows_the_member_in_its_tags() {
 
 /// If a replica has lower settings than the primary, Postgres 14 and later pause replay. The
 /// replica is then restarted with the cluster's settings (P241).
-#[tokio::test]
-async fn a_replica_with_too_small_settings_is_restarted() {
-    let cluster = Cluster::healthy(Spec::generated(2).own("max_connections needs a restart")).await.unwrap();
+pub async fn a_replica_with_too_small_settings_is_restarted(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let more = json!({"postgresql": {"parameters": {"max_connections": 177}}});
     cluster.patch_config(&more).await.unwrap();
@@ -63,8 +61,8 @@ async fn a_replica_with_too_small_settings_is_restarted() {
     assert_eq!(answer.status, 200, "{}", answer.body);
     assert_eq!(leader.cell("show max_connections").await.unwrap(), "177");
     leader.sql("create table after (id int)").await.unwrap();
-    says(&cluster, replicas[0], "show max_connections", "177").await;
-    says(&cluster, replicas[0], "select count(*) from pg_class where relname = 'after'", "1").await;
+    says(cluster, replicas[0], "show max_connections", "177").await;
+    says(cluster, replicas[0], "select count(*) from pg_class where relname = 'after'", "1").await;
     cluster.wait_log(replicas[0], &Reason::SettingsTooLow.to_string(), TIMEOUT).await.unwrap();
 }
 
