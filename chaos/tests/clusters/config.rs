@@ -1,25 +1,48 @@
 //! Dynamic and local configuration: which value wins, when it applies, and which changes need a
 //! restart.
-//! The tests share one cluster.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, Spec, StandingCluster, until};
+use matriarch_chaos::{Cluster, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::THREE;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static CLUSTER: StandingCluster = StandingCluster::new(|| {
-    Spec::generated(3)
-        .local(&json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}}))
-});
+#[tokio::test]
+async fn settings_reach_running_servers() {
+    let cluster = THREE.lend().await.unwrap();
+    a_file_that_has_changed_between_two_daemons_is_applied(&cluster).await;
+    a_reload_of_a_file_with_a_mistake_is_refused(&cluster).await;
+    the_leader_restores_the_shared_configuration(&cluster).await;
+    a_patch_reaches_every_node_and_local_values_win(&cluster).await;
+    a_put_replaces_everything(&cluster).await;
+    a_reload_reads_the_file_again(&cluster).await;
+}
+
+#[tokio::test]
+async fn some_settings_wait_for_a_restart() {
+    let cluster = THREE.lend().await.unwrap();
+    a_restart_keeps_to_its_conditions(&cluster).await;
+    a_wrong_setting_stops_no_server(&cluster).await;
+    an_alter_system_is_found_out_after_a_reload(&cluster).await;
+    a_reload_by_sql_is_found_before_a_rolling_restart(&cluster).await;
+    another_port_waits_for_a_restart(&cluster).await;
+}
 
 /// PATCH merges, and null deletes (P079). The change reaches every node (P038). A local value wins
 /// over a dynamic one (P119). patroni.dynamic.json contains the last known configuration (P124).
-#[tokio::test]
-async fn a_patch_reaches_every_node_and_local_values_win() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_patch_reaches_every_node_and_local_values_win(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        node.edit(&json!({"postgresql": {"parameters": {"work_mem": "7MB"}}})).unwrap();
+        node.signal(Signal::HUP);
+    }
+    for node in &cluster.nodes {
+        cluster.wait_answer(node, "show work_mem", "7MB", TIMEOUT).await.unwrap();
+    }
     let parameters = json!({"maintenance_work_mem": "33MB", "work_mem": "9MB"});
     cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await.unwrap();
     for node in &cluster.nodes {
@@ -50,9 +73,7 @@ async fn a_patch_reaches_every_node_and_local_values_win() {
 }
 
 /// A restart does nothing if its conditions do not hold. Invalid conditions are refused (P096).
-#[tokio::test]
-async fn a_restart_keeps_to_its_conditions() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_restart_keeps_to_its_conditions(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
     let before = leader.cell("select pg_postmaster_start_time()").await.unwrap();
     let cases = [
@@ -74,9 +95,7 @@ async fn a_restart_keeps_to_its_conditions() {
 
 /// The cluster refuses a value that Postgres cannot parse. A server with an invalid configuration
 /// is not stopped, because it could not start again.
-#[tokio::test]
-async fn a_wrong_setting_stops_no_server() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_wrong_setting_stops_no_server(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let wrong = json!({"postgresql": {"parameters": {"shared_buffers": "12XB"}}});
     let answer = leader.send("PATCH", "/config", &wrong).await.unwrap();
@@ -95,13 +114,12 @@ async fn a_wrong_setting_stops_no_server() {
     assert_eq!(node.cell("select pg_postmaster_start_time()").await.unwrap(), started);
     let answer = node.send("POST", "/restart", &json!({})).await.unwrap();
     assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"));
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// `POST /reload` (P099) and SIGHUP (P157) read the file again. Tags are published, parameters
 /// applied, and pg_hba.conf is rewritten (P138).
-#[tokio::test]
-async fn a_reload_reads_the_file_again() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_reload_reads_the_file_again(cluster: &Cluster) {
     let (_, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     node.edit(&json!({"tags": {"rack": "b7"}, "postgresql": {"parameters": {"work_mem": "8MB"}}})).unwrap();
@@ -131,12 +149,10 @@ async fn a_reload_reads_the_file_again() {
 }
 
 /// A new daemon beside a running Postgres applies its file, on the leader and on a replica.
-#[tokio::test]
-async fn a_file_that_has_changed_between_two_daemons_is_applied() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_file_that_has_changed_between_two_daemons_is_applied(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     for node in [replicas[0], leader] {
-        let postmaster = node.postmaster();
+        let (postmaster, usual) = (node.postmaster(), std::fs::read(node.file()).unwrap());
         node.edit(&json!({"postgresql": {"parameters": {"temp_buffers": "9MB"}}})).unwrap();
         let ended = cluster.matriarchctl(&["handover", "demo", &node.name, "--force"]).await.unwrap();
         assert_eq!(ended.code, Some(0), "{ended:?}");
@@ -144,16 +160,19 @@ async fn a_file_that_has_changed_between_two_daemons_is_applied() {
         node.start().unwrap();
         cluster.wait_answer(node, "show temp_buffers", "9MB", TIMEOUT).await.unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
+
+        std::fs::write(node.file(), usual).unwrap();
+        node.hand_over(TIMEOUT).await.unwrap();
+        node.start().unwrap();
+        cluster.wait_answer(node, "show temp_buffers", "8MB", TIMEOUT).await.unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(node.postmaster(), postmaster);
     }
 }
 
 /// A new port in the file applies only after a restart. Until then, the old address is used and
 /// published.
-#[tokio::test]
-async fn another_port_waits_for_a_restart() {
-    let mut cluster = CLUSTER.lend().await.unwrap();
-    cluster.discard_after_test();
+async fn another_port_waits_for_a_restart(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let (node, at) = (replicas[0], replicas[0].postgres);
     let place = |port: u16| format!("{}:{port}", at.ip());
@@ -170,7 +189,9 @@ async fn another_port_waits_for_a_restart() {
         });
         cluster.explain(told.await).unwrap();
     };
-    let other = at.port() + 1;
+    // This reserves the port on the additional address below.
+    let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
+    let other = reserved.local_addr().unwrap().port();
     let new = other.to_string();
     move_to(other).await;
     let pending = until(TIMEOUT, "the pending restart", async || {
@@ -189,12 +210,9 @@ async fn another_port_waits_for_a_restart() {
     let there =
         until(TIMEOUT, "the replica there", async || Ok((node.code("/replica").await == 200).then_some(())));
     cluster.explain(there.await).unwrap();
-    move_to(at.port()).await;
-    assert_eq!(node.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
-    cluster.explain(cluster.wait_streaming(node, leader, TIMEOUT).await).unwrap();
 
     // An additional address needs a restart too.
-    let more = format!("{},127.0.0.1:{}", at.ip(), at.port());
+    let more = format!("{},127.0.0.1:{other}", at.ip());
     node.edit(&json!({"postgresql": {"listen": more}})).unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     // The node can report this only if it still reaches its server.
@@ -203,12 +221,14 @@ async fn another_port_waits_for_a_restart() {
         Ok(status["pending_restart_reason"].get("listen_addresses").map(|_| ()))
     });
     cluster.explain(pending.await).unwrap();
+
+    move_to(at.port()).await;
+    assert_eq!(node.send("POST", "/restart", &json!({})).await.unwrap().status, 200);
+    cluster.explain(cluster.wait_streaming(node, leader, TIMEOUT).await).unwrap();
 }
 
 /// A reload of an invalid file is refused with the reason, and nothing changes.
-#[tokio::test]
-async fn a_reload_of_a_file_with_a_mistake_is_refused() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_reload_of_a_file_with_a_mistake_is_refused(cluster: &Cluster) {
     let (_, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
     let good = std::fs::read_to_string(node.file()).unwrap();
@@ -222,15 +242,12 @@ async fn a_reload_of_a_file_with_a_mistake_is_refused() {
 
 /// A parameter that an operator changed with `ALTER SYSTEM` is found after a reload. The pending
 /// restart is published with both values, and removed if the change is undone (P151).
-#[tokio::test]
-async fn an_alter_system_is_found_out_after_a_reload() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn an_alter_system_is_found_out_after_a_reload(cluster: &Cluster) {
     let (_, replicas) = cluster.roles().await.unwrap();
-    let node = replicas[1];
+    let node = replicas[0];
     let before = node.cell("show max_files_per_process").await.unwrap();
     node.sql("alter system set max_files_per_process = 777").await.unwrap();
     assert_eq!(node.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
-    // Another test may have left a pending restart for another parameter.
     let reason = async || {
         let status = node.get("/patroni").await?.json();
         anyhow::Ok(status["pending_restart_reason"].get("max_files_per_process").cloned())
@@ -247,11 +264,7 @@ async fn an_alter_system_is_found_out_after_a_reload() {
 }
 
 /// An operator reloads Postgres without the daemon. `restart --pending` must not skip that member.
-#[tokio::test]
-async fn a_reload_by_sql_is_found_before_a_rolling_restart() {
-    let cluster = Cluster::healthy(Spec::generated(2).own("it changes a parameter that needs a restart"))
-        .await
-        .unwrap();
+async fn a_reload_by_sql_is_found_before_a_rolling_restart(cluster: &Cluster) {
     let node = cluster.roles().await.unwrap().1[0];
     // The checks after the daemon's own reload become rarer.
     node.sql("select pg_sleep(5)").await.unwrap();
@@ -261,21 +274,24 @@ async fn a_reload_by_sql_is_found_before_a_rolling_restart() {
         .wait_answer(node, "select count(*) from pg_settings where pending_restart", "1", TIMEOUT)
         .await
         .unwrap();
-    crate::backups::done(&cluster, &["restart", &cluster.spec.scope, "--pending", "--force"]).await;
+    crate::backups::done(cluster, &["restart", &cluster.spec.scope, "--pending", "--force"]).await;
     assert_eq!(node.cell("show max_files_per_process").await.unwrap(), "777");
+    // The next restart brings the usual value back.
+    node.sql("alter system reset max_files_per_process").await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// The leader restores the `config` key if an operator deletes it (P023) or writes an invalid value
 /// (P024).
-#[tokio::test]
-async fn the_leader_restores_the_shared_configuration() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn the_leader_restores_the_shared_configuration(cluster: &Cluster) {
     let key = cluster.key("config");
     let before: Value = serde_json::from_str(&cluster.store.get(&key).await.unwrap().unwrap().value).unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
     let restored = async || {
         let back = until(TIMEOUT, "the configuration again", async || {
             let value = cluster.store.get(&key).await?.map(|found| found.value).unwrap_or_default();
-            Ok((serde_json::from_str::<Value>(&value).ok().as_ref() == Some(&before)).then_some(()))
+            let is_stored = serde_json::from_str::<Value>(&value).ok().as_ref() == Some(&before);
+            Ok((is_stored && leader.get("/config").await?.json() == before).then_some(()))
         });
         cluster.explain(back.await)
     };
@@ -287,9 +303,7 @@ async fn the_leader_restores_the_shared_configuration() {
 
 /// PUT replaces the whole configuration (P081). A body that is not an object is refused and changes
 /// nothing (P112).
-#[tokio::test]
-async fn a_put_replaces_everything() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_put_replaces_everything(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
     let before = leader.get("/config").await.unwrap().json();
     let mut other = before.clone();

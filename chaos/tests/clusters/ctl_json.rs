@@ -22,8 +22,26 @@ const TABLES: &[&str] = &[
     "approvals list",
 ];
 
-/// Every command with arguments, and its exit status. Those with status 1 are refused here. CLUSTER,
-/// LEADER and REPLICA stand for names.
+/// Commands after which the cluster may need time to be healthy again.
+const DISTURBING: &[&str] = &[
+    "switchover",
+    "failover",
+    "restart",
+    "reindex",
+    "verify",
+    "reload",
+    "reinit",
+    "resume",
+    "store new-secret",
+    "tls on",
+    "tls new-authority",
+    "tls new-names",
+    "new-passwords",
+    "upgrade",
+];
+
+/// Every command with arguments, and its exit status. Those with status 1 are refused here. CLUSTER and
+/// REPLICA stand for names, and VACANT for an unused address in the cluster's network.
 const COMMANDS: &[(&str, &str, i32)] = &[
     ("list", "", 0),
     ("topology", "", 0),
@@ -45,7 +63,7 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("settings-file forget", "", 0),
     ("why", "", 0),
     ("activity", "", 0),
-    ("member add", "REPLICA 127.0.0.9", 1),
+    ("member add", "REPLICA VACANT", 1),
     ("member remove", "n9 --force", 1),
     ("switchover", "--candidate REPLICA --force", 0),
     ("switchover", "--candidate n9 --force", 1),
@@ -60,14 +78,14 @@ const COMMANDS: &[(&str, &str, i32)] = &[
     ("pause", "--wait", 0),
     ("resume", "--wait", 0),
     // Nothing is on standard input, so the question has no answer.
-    ("demote-cluster", "--host 127.0.0.1", 1),
+    ("demote-cluster", "--host VACANT", 1),
     ("promote-cluster", "--force", 1),
     ("pair-cluster", "", 1),
     ("flush", "CLUSTER switchover --force", 0),
     ("handover", "CLUSTER REPLICA", 1),
     ("store members", "", 0),
-    ("store add", "127.0.0.1:9", 0),
-    ("store remove", "127.0.0.1:7 --force", 1),
+    ("store add", "VACANT:9", 0),
+    ("store remove", "VACANT:7 --force", 1),
     ("store dump", "", 0),
     ("store load", "/no/such/file --force", 1),
     ("store new-secret", "", 0),
@@ -147,15 +165,12 @@ async fn every_command_prints_json() {
     let cluster =
         Cluster::healthy(Spec::generated(3).own("its commands change the cluster for good")).await.unwrap();
     let scope = cluster.key("").split('/').nth(2).unwrap().to_owned();
+    let vacant = cluster.net().address(99).to_string();
     for (name, arguments, status) in COMMANDS {
-        let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
-        let replica = cluster.others(leader)[0];
-        let real = |word: &'static str| match word {
-            "CLUSTER" => scope.as_str(),
-            "REPLICA" => replica.name.as_str(),
-            other => other,
-        };
-        let mut words: Vec<&str> = name.split(' ').chain(arguments.split_whitespace()).map(real).collect();
+        let replica = cluster.roles().await.unwrap().1[0];
+        let arguments =
+            arguments.replace("CLUSTER", &scope).replace("REPLICA", &replica.name).replace("VACANT", &vacant);
+        let mut words: Vec<&str> = name.split(' ').chain(arguments.split_whitespace()).collect();
         words.extend(["--format", "json"]);
         // A member may still have other work, for example after a switchover.
         let ended = until(TIMEOUT, name, async || {
@@ -166,6 +181,9 @@ async fn every_command_prints_json() {
         let ended = ended.await.unwrap();
         let what = format!("{words:?}: {:?}\n{}\n{}", ended.code, ended.out, ended.err);
         assert_eq!(ended.code, Some(*status), "{what}");
+        if DISTURBING.contains(name) {
+            cluster.wait_healthy(TIMEOUT).await.unwrap();
+        }
         let told: Value = serde_json::from_str(&ended.out).unwrap_or_else(|error| panic!("{error}: {what}"));
         if TABLES.contains(name) {
             assert!(told.as_array().is_some_and(|rows| rows.iter().all(Value::is_object)), "{what}");

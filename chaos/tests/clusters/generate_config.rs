@@ -1,7 +1,7 @@
 //! Configuration files that matriarch generates and validates, compared with the original Patroni.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -39,20 +39,23 @@ fn yaml(text: &str) -> Value {
     serde_saphyr::from_str(text).unwrap()
 }
 
-/// One node, not started, with `ttl`, `loop_wait` and `retry_timeout` values that Patroni accepts.
-async fn one() -> (Cluster, PathBuf) {
+/// Patroni wants to reach the etcd of a file, and accepts no shorter times than these. Only the last step starts the
+/// node.
+#[tokio::test]
+async fn both_programs_read_files_alike() {
     let times = json!({"ttl": 20, "loop_wait": 1, "retry_timeout": 3});
     let cluster =
         Cluster::in_slot(Spec::like_patroni(1).dcs(&times).own("it tests a first start")).await.unwrap();
-    let matriarch = cluster.binary("matriarch");
-    (cluster, matriarch)
+    a_sample_is_valid_for_patroni_and_matriarch(&cluster).await;
+    patroni_and_matriarch_refuse_the_same_files(&cluster).await;
+    the_loaded_configuration_is_printed(&cluster).await;
+    a_running_server_becomes_a_configuration(&cluster).await;
 }
 
 /// `--generate-sample-config` uses the environment variables (P154). It writes passwords only to a
 /// private file. Both programs accept the result. A file with placeholders is not valid yet.
-#[tokio::test]
-async fn a_sample_is_valid_for_patroni_and_matriarch() {
-    let (cluster, matriarch) = one().await;
+async fn a_sample_is_valid_for_patroni_and_matriarch(cluster: &Cluster) {
+    let matriarch = cluster.binary("matriarch");
     let etcd = format!("{}:{ETCD}", cluster.net().front(1));
     let variables = [
         ("PATRONI_ETCD3_HOSTS", etcd.as_str()),
@@ -72,11 +75,11 @@ async fn a_sample_is_valid_for_patroni_and_matriarch() {
     let text = std::fs::read_to_string(&file).unwrap();
     assert_eq!(yaml(&text)["postgresql"]["authentication"]["superuser"]["password"], "hidden-word");
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(judged(&cluster, &file).await, [(Some(0), String::new()), (Some(0), String::new())], "{text}");
+    assert_eq!(judged(cluster, &file).await, [(Some(0), String::new()), (Some(0), String::new())], "{text}");
 
     let bare = cluster.dir().join("bare.yml");
     run(&matriarch, &["--generate-sample-config", bare.to_str().unwrap()], &variables[..1]).await;
-    let [(status, said), _] = judged(&cluster, &bare).await;
+    let [(status, said), _] = judged(cluster, &bare).await;
     assert_eq!((status, said.lines().count()), (Some(1), 1), "passwords are made: {said}");
     assert!(said.lines().all(|line| line.contains("is still the placeholder #FIXME")), "{said}");
 
@@ -139,9 +142,8 @@ async fn a_new_cluster_starts_from_its_generated_files() {
 
 /// `--generate-config` reads the settings of a running server, given by `--dsn` or the variables of
 /// libpq. Both programs accept the result (P154).
-#[tokio::test]
-async fn a_running_server_becomes_a_configuration() {
-    let (cluster, matriarch) = one().await;
+async fn a_running_server_becomes_a_configuration(cluster: &Cluster) {
+    let matriarch = cluster.binary("matriarch");
     let node = &cluster.nodes[0];
     let own = json!({"postgresql": {"parameters": {"work_mem": "7MB", "archive_mode": "on", "archive_command": "true", "log_line_prefix": "%m # "}}});
     node.edit(&own).unwrap();
@@ -176,7 +178,7 @@ async fn a_running_server_becomes_a_configuration() {
     assert_eq!(shared["max_connections"], 50);
     assert_eq!(found["bootstrap"]["dcs"]["synchronous_mode"], "quorum");
     assert_eq!(found["bootstrap"]["initdb"], json!(["data-checksums"]));
-    assert_eq!(judged(&cluster, &file).await, [(Some(0), String::new()), (Some(0), String::new())], "{text}");
+    assert_eq!(judged(cluster, &file).await, [(Some(0), String::new()), (Some(0), String::new())], "{text}");
 
     let by_variables = [("PGHOST", host.as_str()), ("PGPORT", &port), ("PGUSER", "postgres"), variables[0]];
     let printed = run(&matriarch, &["--generate-config"], &by_variables).await;
@@ -192,9 +194,7 @@ async fn a_running_server_becomes_a_configuration() {
 
 /// `--validate-config`: both programs refuse the same files, with the same exit status and the same
 /// keys on stderr (P152).
-#[tokio::test]
-async fn patroni_and_matriarch_refuse_the_same_files() {
-    let (cluster, _) = one().await;
+async fn patroni_and_matriarch_refuse_the_same_files(cluster: &Cluster) {
     let whole: Value = yaml(&std::fs::read_to_string(cluster.nodes[0].file()).unwrap());
     for (key, wrong) in [
         ("bootstrap.dcs.ttl", json!("soon")),
@@ -208,7 +208,7 @@ async fn patroni_and_matriarch_refuse_the_same_files() {
         matriarch_chaos::cluster::spec::merge(&mut tree, &patch);
         let file = cluster.dir().join("wrong.yml");
         std::fs::write(&file, serde_saphyr::to_string(&tree).unwrap()).unwrap();
-        for (status, said) in judged(&cluster, &file).await {
+        for (status, said) in judged(cluster, &file).await {
             assert_eq!(status, Some(1), "{key}: {said}");
             assert!(said.contains(key), "{key}: {said}");
         }
@@ -217,9 +217,8 @@ async fn patroni_and_matriarch_refuse_the_same_files() {
 
 /// `--validate-config -p` prints the merged configuration of file and environment, like Patroni.
 /// Passwords are hidden (P153).
-#[tokio::test]
-async fn the_loaded_configuration_is_printed() {
-    let (cluster, matriarch) = one().await;
+async fn the_loaded_configuration_is_printed(cluster: &Cluster) {
+    let matriarch = cluster.binary("matriarch");
     let file = cluster.nodes[0].file();
     let arguments = ["--validate-config", "-i", "-p", file.to_str().unwrap()];
     let variables = [("PATRONI_SCOPE", "other"), ("PATRONI_LOG_LEVEL", "DEBUG")];

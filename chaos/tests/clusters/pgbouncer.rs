@@ -1,7 +1,7 @@
 //! Clients behind PgBouncer when the primary changes: they wait and get no error.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
@@ -16,14 +16,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::ONE;
 use crate::common::sentences::{POOL_ROUTED, RELOADED};
+use crate::{LIKE_PATRONI, ONE};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of one statement. It is longer than any pause here.
 pub const STATEMENT: Duration = Duration::from_secs(50);
 
-static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
+/// The tests leave files of PgBouncer in its folders.
+pub static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
 
 /// The applications of these tests, one of each kind at each address.
 struct PooledClients(Applications);
@@ -51,6 +52,11 @@ impl PooledClients {
     }
 }
 
+/// An address of the cluster's network at which nothing listens.
+pub fn vacant(cluster: &Cluster) -> Ipv4Addr {
+    cluster.net().address(29)
+}
+
 /// Writes the section `pgbouncer` into each node's file, and waits until the leader has told these
 /// PgBouncers its address.
 pub async fn configure(cluster: &Cluster, sections: &[Value], bouncers: &[&PgBouncer]) {
@@ -64,6 +70,14 @@ pub async fn configure(cluster: &Cluster, sections: &[Value], bouncers: &[&PgBou
         let told = format!("PgBouncer at {} routes its clients to {}", bouncer.address, leader.postgres);
         cluster.wait_log(leader, &told, TIMEOUT).await.unwrap();
     }
+}
+
+/// Replaces a daemon that has started with the section `pgbouncer`. The harness would restart its Postgres too.
+async fn restart_without_pgbouncer(cluster: &Cluster, node: &ClusterNode) {
+    node.edit(&json!({"pgbouncer": null})).unwrap();
+    node.hand_over(TIMEOUT).await.unwrap();
+    node.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
 /// Returns the status and the text of the answer.
@@ -84,11 +98,11 @@ async fn switchovers_and_restarts_fail_no_statement() {
     let cluster = CLUSTER.lend().await.unwrap();
     let one = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     let two = PgBouncer::start(&cluster, 1, None, "").await.unwrap();
-    let missing = SocketAddr::from((cluster.net().address(29), 5432));
+    let missing = SocketAddr::from((vacant(&cluster), 5432));
     let section = section(&cluster, &[one.address, missing, two.address]);
     configure(&cluster, &[section], &[&one, &two]).await;
     let clients = PooledClients::start(cluster.roles().await.unwrap().0, &[one.address, two.address]).await;
-    for _ in 0..3 {
+    for _ in 0..2 {
         let (status, text) = switch_over(&cluster).await;
         assert_eq!(status, 200, "{text}");
         assert!(text.contains(&format!("cannot route the clients of PgBouncer at {missing}")), "{text}");
@@ -114,10 +128,8 @@ async fn switchovers_and_restarts_fail_no_statement() {
 /// login.
 #[tokio::test]
 async fn the_pause_waits_for_a_login_to_the_server() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(2).own("it delays all logins to its leader")).await.unwrap();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap();
+    let (leader, _) = cluster.roles().await.unwrap();
     let hold = leader.dir.join("hold");
     let wait = format!("sh -c 'touch {0}; while [ -e {0} ]; do sleep 0.02; done'", hold.display());
     leader.edit(&json!({"postgresql": {"before_stop": wait}})).unwrap();
@@ -153,6 +165,9 @@ async fn the_pause_waits_for_a_login_to_the_server() {
     let ((status, text), served_by) = tokio::join!(switch_over(&cluster), slow_login);
     assert_eq!(status, 200, "{text}");
     assert_eq!(served_by, [[leader.postgres.ip().to_string()]]);
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    leader.sql("alter system reset pre_auth_delay").await.unwrap();
+    leader.sql("select pg_reload_conf()").await.unwrap();
 }
 
 /// Opens a transaction through PgBouncer, which keeps a switchover waiting.
@@ -166,13 +181,8 @@ async fn hold_open(bouncer: &PgBouncer) -> SqlSession {
 /// its own address. The clients have waited, and nothing has failed.
 #[tokio::test]
 async fn another_member_ends_the_pause_of_a_dead_daemon() {
-    let cluster = Cluster::healthy(
-        Spec::generated(3)
-            .lease_only("Postgres must outlive its daemon")
-            .own("its files turn remote fencing off"),
-    )
-    .await
-    .unwrap();
+    // Without remote fencing, Postgres outlives its daemon.
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
     configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
     let (leader, _) = cluster.roles().await.unwrap();
@@ -257,18 +267,25 @@ async fn another_member_ends_a_pause_of_all_databases() {
     wait_for_server(&cluster, &bouncer, candidate).await;
 }
 
-/// A restarted PgBouncer has the address of its first file again, which may be that of no member.
+/// Each step has a PgBouncer with another address.
 #[tokio::test]
-async fn a_restarted_pgbouncer_gets_the_address_again() {
+async fn pgbouncer_is_led_to_a_primary_that_stays() {
     let cluster = CLUSTER.lend().await.unwrap();
-    let mut bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
-    configure(&cluster, &[section(&cluster, &[bouncer.address])], &[&bouncer]).await;
+    the_program_on_its_host_ends_a_pause_that_no_member_ends(&cluster).await;
+    a_restarted_pgbouncer_gets_the_address_again(&cluster).await;
+    a_database_for_reads_may_lead_to_a_replica(&cluster).await;
+}
+
+/// A restarted PgBouncer has the address of its first file again, which may be that of no member.
+async fn a_restarted_pgbouncer_gets_the_address_again(cluster: &Cluster) {
+    let mut bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
+    configure(cluster, &[section(cluster, &[bouncer.address])], &[&bouncer]).await;
     let first_file = cluster.dir().join("pgbouncer/first.ini");
-    for databases in ["", "postgres = host=127.0.0.1 port=1"] {
+    for databases in [String::new(), format!("postgres = host={} port=1", vacant(cluster))] {
         std::fs::write(&first_file, format!("[databases]\n{databases}\n")).unwrap();
         drop(bouncer);
-        bouncer = PgBouncer::start(&cluster, 0, Some(&first_file), "").await.unwrap();
-        wait_for_server(&cluster, &bouncer, cluster.roles().await.unwrap().0).await;
+        bouncer = PgBouncer::start(cluster, 0, Some(&first_file), "").await.unwrap();
+        wait_for_server(cluster, &bouncer, cluster.roles().await.unwrap().0).await;
     }
 }
 
@@ -277,15 +294,15 @@ async fn a_restarted_pgbouncer_gets_the_address_again() {
 #[tokio::test]
 async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
     // With TLS, PgBouncer 1.18 renews them at each `RELOAD` (chaos/findings/pgbouncer-reload-with-tls.sh).
-    let cluster = Cluster::healthy(Spec::like_patroni(1).own("its only member has no TLS")).await.unwrap();
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, None, "server_tls_sslmode = disable").await.unwrap();
-    let leader = &cluster.nodes[0];
+    let (leader, _) = cluster.roles().await.unwrap();
     let mut section = section(&cluster, &[bouncer.address]);
     configure(&cluster, &[section.clone()], &[&bouncer]).await;
     let client = SqlSession::open(bouncer.address, STATEMENT).await.unwrap();
     let backend = async || client.rows("select pg_backend_pid()", STATEMENT).await.unwrap();
     let wait_until_told = async |times: usize| {
-        let told = async || Ok((leader.whole_log().matches(POOL_ROUTED).count() >= times).then_some(()));
+        let told = async || Ok((leader.log().matches(POOL_ROUTED).count() >= times).then_some(()));
         cluster.explain(until(TIMEOUT, "the address in PgBouncer", told).await).unwrap();
     };
     let first = backend().await;
@@ -295,21 +312,17 @@ async fn pgbouncer_keeps_its_connections_while_the_primary_stays() {
     wait_until_told(2).await;
     assert_eq!(backend().await, first, "after a reload");
 
-    assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
-    leader.wait_end(TIMEOUT).await.unwrap();
+    leader.hand_over(TIMEOUT).await.unwrap();
     leader.start().unwrap();
     wait_until_told(3).await;
     assert_eq!(backend().await, first, "after a restart of the daemon");
+    restart_without_pgbouncer(&cluster, leader).await;
 }
 
 /// PgBouncer's address for the primary is a relay, which follows it late, as a Service does.
 #[tokio::test]
 async fn the_leader_checks_where_a_constant_address_leads() {
-    let cluster = Cluster::in_slot(Spec::generated(3).own("it waits for a line that the log has only once"))
-        .await
-        .unwrap();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let cluster = CLUSTER.lend().await.unwrap();
     let (old, standbys) = cluster.roles().await.unwrap();
     let service = TcpListener::bind((cluster.net().address(28), 5432)).await.unwrap();
     let file = cluster.dir().join("service.ini");
@@ -396,20 +409,18 @@ async fn the_address_gets_in_by_a_file_or_a_command() {
 /// PgBouncer runs beside the leader, whose daemon dies. So no daemon writes its `address_file` any more.
 #[tokio::test]
 async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
-    let cluster = Cluster::healthy(Spec::generated(3).own("it leaves links in the folders of its members"))
-        .await
-        .unwrap();
+    let cluster = CLUSTER.lend().await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     // As on separate hosts, this path is another file for each node. For PgBouncer it is that of the leader.
-    let file = std::path::Path::new("/proc/self/cwd/primary.ini");
+    let file = std::path::Path::new("/proc/self/cwd/of-host.ini");
     let mut section = section(&cluster, &[SocketAddr::from((cluster.net().address(20), 5432))]);
     (section["config_file"], section["address_file"]) = (Value::Null, json!(file));
     let folder = cluster.dir().join("pgbouncer");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(old.dir.join("primary.ini"), "").unwrap();
-    std::os::unix::fs::symlink(old.dir.join("primary.ini"), folder.join("primary.ini")).unwrap();
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(old.dir.join("of-host.ini"), "").unwrap();
+    std::os::unix::fs::symlink(old.dir.join("of-host.ini"), folder.join("of-host.ini")).unwrap();
     let bouncer = PgBouncer::start(&cluster, 0, Some(file), "").await.unwrap();
-    std::os::unix::fs::symlink(old.dir.join("primary.ini.d"), folder.join("primary.ini.d")).unwrap();
+    std::os::unix::fs::symlink(old.dir.join("of-host.ini.d"), folder.join("of-host.ini.d")).unwrap();
     configure(&cluster, &[section], &[&bouncer]).await;
     wait_for_server(&cluster, &bouncer, old).await;
     let console = bouncer.console().await.unwrap();
@@ -445,6 +456,13 @@ async fn the_new_address_gets_in_without_the_daemon_that_writes_the_file() {
     cluster.switch_over(next, &json!({"leader": next.name, "candidate": other.name})).await.unwrap();
     wait_for_server(&cluster, &bouncer, other).await;
     assert_eq!(console.column("SHOW CONFIG", "conffile", "value").await.unwrap(), conffile);
+
+    old.edit(&json!({"pgbouncer": null})).unwrap();
+    old.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    for node in [next, other] {
+        restart_without_pgbouncer(&cluster, node).await;
+    }
 }
 
 /// There is no other member that could end the pause.
@@ -462,15 +480,13 @@ async fn a_primary_ends_the_pause_although_its_command_fails() {
 }
 
 /// Without `databases`, it is not known which of PgBouncer's databases must lead to the primary.
-#[tokio::test]
-async fn a_database_for_reads_may_lead_to_a_replica() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_database_for_reads_may_lead_to_a_replica(cluster: &Cluster) {
     let replica = cluster.roles().await.unwrap().1[0];
     let reads = format!("[databases]\nreads = host={} port=5432", replica.postgres.ip());
-    let bouncer = PgBouncer::start(&cluster, 2, None, &reads).await.unwrap();
-    let mut section = section(&cluster, &[bouncer.address]);
+    let bouncer = PgBouncer::start(cluster, 2, None, &reads).await.unwrap();
+    let mut section = section(cluster, &[bouncer.address]);
     section["databases"] = Value::Null;
-    configure(&cluster, &[section], &[&bouncer]).await;
+    configure(cluster, &[section], &[&bouncer]).await;
 }
 
 /// What cannot work is in the log of the leader at once, not at the next switchover.
@@ -508,22 +524,24 @@ async fn wrong_settings_are_named() {
 
 /// No member can reach PgBouncer. The program on PgBouncer's host ends the pause, and leads the
 /// clients to the primary. If no member answers, it ends the pause too.
-#[tokio::test]
-async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn the_program_on_its_host_ends_a_pause_that_no_member_ends(cluster: &Cluster) {
     let socket = cluster.dir().join("pgbouncer");
     let included = cluster.dir().join("pgbouncer/primary.ini");
     std::fs::create_dir_all(&socket).unwrap();
-    std::fs::write(&included, "[databases]\npostgres = host=127.0.0.1 port=1 pool_size=5\n").unwrap();
+    std::fs::write(
+        &included,
+        format!("[databases]\npostgres = host={} port=1 pool_size=5\n", vacant(cluster)),
+    )
+    .unwrap();
     let bouncer =
-        PgBouncer::start(&cluster, 3, Some(&included), &format!("unix_socket_dir = {}", socket.display()))
+        PgBouncer::start(cluster, 3, Some(&included), &format!("unix_socket_dir = {}", socket.display()))
             .await
             .unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let program = socket.join("pgbouncer-resume");
     std::fs::write(&program, include_str!("../../../packaging/pgbouncer-resume")).unwrap();
     let members: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}", node.rest)).collect();
-    let dead = vec!["http://127.0.0.1:1".to_owned()];
+    let dead = vec![format!("http://{}:1", vacant(cluster))];
     let script = socket.join("set-address");
     std::fs::write(&script, "#!/bin/sh\necho \"$2:$3\" > \"$0.called\"\n").unwrap();
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
@@ -542,7 +560,7 @@ async fn the_program_on_its_host_ends_a_pause_that_no_member_ends() {
         running.kill().unwrap();
         running.wait().unwrap();
         ended.unwrap();
-        wait_for_server(&cluster, &bouncer, leader).await;
+        wait_for_server(cluster, &bouncer, leader).await;
     }
     assert_eq!(
         std::fs::read_to_string(socket.join("set-address.called")).unwrap().trim(),

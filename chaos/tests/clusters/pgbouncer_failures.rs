@@ -6,15 +6,13 @@ use matriarch_chaos::cluster::pgbouncer::{PgBouncer, section};
 use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::fault::processes::StoppedThread;
 use matriarch_chaos::workload::applications::Applications;
-use matriarch_chaos::{BorrowedCluster, Cluster, Spec, StandingCluster, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, until};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::pgbouncer::{STATEMENT, TIMEOUT, configure, wait_for_server};
+use crate::pgbouncer::{CLUSTER, STATEMENT, TIMEOUT, configure, vacant, wait_for_server};
 use crate::{LIKE_PATRONI, ONE};
-
-static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
 
 /// The longest time that clients may wait in these tests.
 const PAUSE: Duration = Duration::from_secs(20);
@@ -126,7 +124,8 @@ async fn a_crash_before_a_planned_stop_pauses_at_once() {
 /// Replaces a PgBouncer by one with a wrong address.
 async fn restart_with_wrong_address(cluster: &Cluster, bouncer: PgBouncer) -> PgBouncer {
     let first_file = cluster.dir().join("pgbouncer/first.ini");
-    std::fs::write(&first_file, "[databases]\npostgres = host=127.0.0.1 port=1\n").unwrap();
+    std::fs::write(&first_file, format!("[databases]\npostgres = host={} port=1\n", vacant(cluster)))
+        .unwrap();
     drop(bouncer);
     PgBouncer::start(cluster, 0, Some(&first_file), LONG_LOGIN_RETRY).await.unwrap()
 }
@@ -242,14 +241,13 @@ enum Victim {
 
 /// Kills something at a random moment of a switchover. `MATRIARCH_CHAOS_KILLS` is the number of
 /// switchovers, usually 1. Clients go on each time, and wait no longer than the limit.
-async fn kill_during_switchovers(victim: Victim) {
-    let cluster = CLUSTER.lend().await.unwrap();
-    let mut bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
-    let mut section = section(&cluster, &[bouncer.address]);
-    // Each test of this cluster needs other settings. After a reload without a change, the leader does not
-    // give the new PgBouncer its address if that is right already.
+async fn kill_during_switchovers(cluster: &Cluster, victim: Victim) {
+    // With another address for each victim, `configure` finds no old line in the log.
+    let start = async || PgBouncer::start(cluster, victim as u8, None, "").await.unwrap();
+    let mut bouncer = start().await;
+    let mut section = section(cluster, &[bouncer.address]);
     section["pause_timeout"] = json!(PAUSE.as_secs() - victim as u64);
-    configure(&cluster, &[section], &[&bouncer]).await;
+    configure(cluster, &[section], &[&bouncer]).await;
     let kills = std::env::var("MATRIARCH_CHAOS_KILLS").map_or(1, |count| count.parse().unwrap());
     for _ in 0..kills {
         let (leader, replicas) = cluster.roles().await.unwrap();
@@ -269,7 +267,7 @@ async fn kill_during_switchovers(victim: Victim) {
             Victim::Candidate => candidate.kill(),
             Victim::PgBouncer => {
                 drop(bouncer);
-                bouncer = PgBouncer::start(&cluster, 0, None, "").await.unwrap();
+                bouncer = start().await;
             }
         }
         cluster.explain(clients.work().await).unwrap();
@@ -299,16 +297,9 @@ async fn kill_during_switchovers(victim: Victim) {
 }
 
 #[tokio::test]
-async fn the_daemon_of_the_old_leader_dies_during_a_switchover() {
-    kill_during_switchovers(Victim::Daemon).await;
-}
-
-#[tokio::test]
-async fn the_new_leader_dies_during_a_switchover() {
-    kill_during_switchovers(Victim::Candidate).await;
-}
-
-#[tokio::test]
-async fn pgbouncer_dies_during_a_switchover() {
-    kill_during_switchovers(Victim::PgBouncer).await;
+async fn clients_go_on_if_something_dies_during_a_switchover() {
+    let cluster = CLUSTER.lend().await.unwrap();
+    for victim in [Victim::PgBouncer, Victim::Daemon, Victim::Candidate] {
+        kill_during_switchovers(&cluster, victim).await;
+    }
 }

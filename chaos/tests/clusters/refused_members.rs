@@ -1,7 +1,6 @@
 //! Daemons that the embedded store refuses as members. They log one clear message, the cluster is
 //! not disturbed, and after the correction they are members again. Also tests members with
 //! certificates.
-//! Most tests share one cluster and start a replica with a mistake.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,6 +16,40 @@ use crate::THREE;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A stopped replica is started with one mistake after the other, while the leader runs on under writes. Without them
+/// it is a member and a replica again.
+#[tokio::test]
+async fn daemons_with_a_mistake_stay_outside_the_store() {
+    let cluster = THREE.lend().await.unwrap();
+    let stranger = Cluster::in_slot(Spec::generated(1).own("it tests a first start")).await.unwrap();
+    an_open_store_listens_on_loopback_only(&stranger).await;
+    let foreign = cluster.dir().join("foreign-store");
+    stranger.nodes[0].stop(TIMEOUT).await.unwrap();
+    copy(&stranger.nodes[0].dir.join("raft"), &foreign);
+
+    a_second_daemon_of_a_member_is_refused(&cluster).await;
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    // matriarchctl uses the file of n1, which is never the last replica.
+    let (other, node, postmaster) = (replicas[0], replicas[1], leader.postmaster());
+    // A copy of changing files would be damaged, which is a different fault.
+    other.hand_over(TIMEOUT).await.unwrap();
+    let copied = cluster.dir().join("copied-store");
+    copy(&other.dir.join("raft"), &copied);
+    other.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+
+    let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
+    node.stop(TIMEOUT).await.unwrap();
+    a_wrong_password_is_told(&cluster, node).await;
+    a_missing_password_is_told(&cluster, node).await;
+    the_identity_of_another_member_is_refused(&cluster, node, &copied).await;
+    a_member_of_another_store_is_refused(&cluster, node, &foreign).await;
+    node.start().unwrap();
+    nothing_is_lost(&cluster, workload).await.unwrap();
+    assert_eq!(leader.postmaster(), postmaster, "the leader was disturbed");
+    wait_outside(&cluster, 0).await;
+}
+
 /// The log lines after `before`.
 fn said_since(node: &ClusterNode, before: &str) -> String {
     node.log().strip_prefix(before).unwrap_or_default().to_owned()
@@ -31,12 +64,6 @@ pub fn assert_no_flood(log: &str) {
     }
 }
 
-/// A replica whose configuration matriarchctl does not use.
-async fn victim(cluster: &Cluster) -> &ClusterNode {
-    let (_, replicas) = cluster.roles().await.unwrap();
-    replicas.into_iter().find(|replica| replica.name != "n1").unwrap()
-}
-
 /// Waits until `outside` of the three members are unreachable. This takes a moment after a member
 /// has stopped.
 async fn wait_outside(cluster: &Cluster, outside: usize) {
@@ -49,28 +76,9 @@ async fn wait_outside(cluster: &Cluster, outside: usize) {
     cluster.explain(seen.await).unwrap();
 }
 
-/// Stops a replica, runs `damage` and starts it. It must log all `words` in one line, while the
-/// leader runs on under writes. After `repair` it must be a member and a replica again.
-async fn stays_outside(
-    words: &[&str],
-    damage: impl AsyncFnOnce(&Cluster, &ClusterNode),
-    repair: impl AsyncFnOnce(&ClusterNode),
-) {
-    outside_of(&THREE.lend().await.unwrap(), words, damage, repair).await;
-}
-
-async fn outside_of(
-    cluster: &Cluster,
-    words: &[&str],
-    damage: impl AsyncFnOnce(&Cluster, &ClusterNode),
-    repair: impl AsyncFnOnce(&ClusterNode),
-) {
-    let workload = under_writes(cluster, CommitSafety::Wait).await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    let (node, postmaster) = (victim(cluster).await, leader.postmaster());
-    node.stop(TIMEOUT).await.unwrap();
+/// Starts a stopped replica, which must log all `words` in one line, and stops it.
+async fn stays_outside(cluster: &Cluster, node: &ClusterNode, words: &[&str]) {
     let before = node.log();
-    damage(cluster, node).await;
     node.start().unwrap();
     let what = format!("{} to say {words:?}", node.name);
     let said = until(TIMEOUT, &what, async || {
@@ -86,11 +94,24 @@ async fn outside_of(
     assert_ne!(node.code("/primary").await, 200);
     node.stop(TIMEOUT).await.unwrap();
     assert_no_flood(&said_since(node, &before));
-    repair(node).await;
-    node.start().unwrap();
-    nothing_is_lost(cluster, workload).await.unwrap();
-    assert_eq!(leader.postmaster(), postmaster, "the leader was disturbed");
-    wait_outside(cluster, 0).await;
+}
+
+/// The same with these changes in the section `raft`. Then the node gets its own file back.
+async fn stays_outside_with_settings(cluster: &Cluster, node: &ClusterNode, raft: &Value, words: &str) {
+    let right = std::fs::read(node.file()).unwrap();
+    node.edit(&json!({"raft": raft})).unwrap();
+    stays_outside(cluster, node, &[words]).await;
+    std::fs::write(node.file(), right).unwrap();
+}
+
+/// The same with this directory for the store. Then the node gets its own back.
+async fn stays_outside_with_directory(cluster: &Cluster, node: &ClusterNode, wrong: &Path, words: &[&str]) {
+    let (place, own) = (node.dir.join("raft"), node.dir.join("own-store"));
+    rename(&place, &own);
+    rename(wrong, &place);
+    stays_outside(cluster, node, words).await;
+    rename(&place, wrong);
+    rename(&own, &place);
 }
 
 #[allow(clippy::disallowed_methods, reason = "directories of the wrong disk: the test plays the operator")]
@@ -105,78 +126,32 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// With a wrong password the daemon logs which setting to correct.
-#[tokio::test]
-async fn a_wrong_password_is_told() {
-    let damage = async |_: &Cluster, node: &ClusterNode| {
-        node.edit(&json!({"raft": {"password": "guess", "password_file": null}})).unwrap();
-    };
-    let repair =
-        async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
-    stays_outside(&["does not know the password of the embedded store (raft.password)"], damage, repair)
-        .await;
+async fn a_wrong_password_is_told(cluster: &Cluster, node: &ClusterNode) {
+    let wrong = json!({"password": "guess", "password_file": null});
+    let words = "does not know the password of the embedded store (raft.password)";
+    stays_outside_with_settings(cluster, node, &wrong, words).await;
 }
 
 /// The daemon has no password, but the other members have one.
-#[tokio::test]
-async fn a_missing_password_is_told() {
-    let damage = async |_: &Cluster, node: &ClusterNode| {
-        node.edit(&json!({"raft": {"password": null, "password_file": null, "witnesses": null}})).unwrap();
-    };
-    let repair =
-        async |node: &ClusterNode| node.edit(&json!({"raft": {"password": STORE_PASSWORD}})).unwrap();
-    stays_outside(
-        &["it has a password of the embedded store (raft.password) and this program has none"],
-        damage,
-        repair,
-    )
-    .await;
+async fn a_missing_password_is_told(cluster: &Cluster, node: &ClusterNode) {
+    let wrong = json!({"password": null, "password_file": null, "witnesses": null});
+    let words = "it has a password of the embedded store (raft.password) and this program has none";
+    stays_outside_with_settings(cluster, node, &wrong, words).await;
 }
 
 /// The directory is a copy of another member's directory.
-#[tokio::test]
-async fn the_identity_of_another_member_is_refused() {
-    let cluster = THREE.lend().await.unwrap();
-    let (_, replicas) = cluster.roles().await.unwrap();
-    let name = victim(&cluster).await.name.clone();
-    let other = replicas.into_iter().find(|replica| replica.name != name).unwrap();
-    // Stop the member first. A copy of changing files would be damaged, which is a different fault.
-    other.stop(TIMEOUT).await.unwrap();
-    let copied = cluster.dir().join("copied");
-    copy(&other.dir.join("raft"), &copied);
-    other.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let damage = async |_: &Cluster, node: &ClusterNode| {
-        rename(&node.dir.join("raft"), &node.dir.join("own"));
-        rename(&copied, &node.dir.join("raft"));
-    };
-    let repair = async |node: &ClusterNode| {
-        rename(&node.dir.join("raft"), &node.dir.join("copied"));
-        rename(&node.dir.join("own"), &node.dir.join("raft"));
-    };
-    outside_of(&cluster, &["its data_dir is a copy", "empty"], damage, repair).await;
+async fn the_identity_of_another_member_is_refused(cluster: &Cluster, node: &ClusterNode, copied: &Path) {
+    stays_outside_with_directory(cluster, node, copied, &["its data_dir is a copy", "empty"]).await;
 }
 
 /// The directory belongs to a member of another store (F93).
-#[tokio::test]
-async fn a_member_of_another_store_is_refused() {
-    let stranger = Cluster::healthy(Spec::generated(1).own("it tests a first start")).await.unwrap();
-    stranger.nodes[0].stop(TIMEOUT).await.unwrap();
-    let foreign = stranger.nodes[0].dir.join("raft");
-    let damage = async |_: &Cluster, node: &ClusterNode| {
-        rename(&node.dir.join("raft"), &node.dir.join("own"));
-        copy(&foreign, &node.dir.join("raft"));
-    };
-    let repair = async |node: &ClusterNode| {
-        rename(&node.dir.join("raft"), &node.dir.join("foreign"));
-        rename(&node.dir.join("own"), &node.dir.join("raft"));
-    };
-    stays_outside(&["belongs to a different embedded store", "cannot be merged"], damage, repair).await;
+async fn a_member_of_another_store_is_refused(cluster: &Cluster, node: &ClusterNode, foreign: &Path) {
+    let words = ["belongs to a different embedded store", "cannot be merged"];
+    stays_outside_with_directory(cluster, node, foreign, &words).await;
 }
 
 /// Without password and certificates the store may listen only on loopback addresses.
-#[tokio::test]
-async fn an_open_store_listens_on_loopback_only() {
-    let cluster = Cluster::in_slot(Spec::generated(1).own("it tests a first start")).await.unwrap();
+async fn an_open_store_listens_on_loopback_only(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     let port = store_address(0, cluster.net()).rsplit_once(':').unwrap().1.to_owned();
     node.edit(
@@ -197,33 +172,32 @@ async fn an_open_store_listens_on_loopback_only() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
 
-/// A second daemon with the same directory or address of the store exits and names the conflict.
-#[tokio::test]
-async fn a_second_daemon_of_a_member_is_refused() {
-    let cluster = THREE.lend().await.unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    let postmaster = leader.postmaster();
-    let text = std::fs::read_to_string(leader.file()).unwrap();
-    let mut tree: Value = serde_saphyr::from_str(&text).unwrap();
+/// Prepares a daemon with the file of `like`, but with another name, and its own addresses and data for Postgres and
+/// REST.
+pub fn second_daemon(cluster: &Cluster, like: &ClusterNode, name: &str) -> ClusterNode {
+    let mut tree: Value = serde_saphyr::from_str(&std::fs::read_to_string(like.file()).unwrap()).unwrap();
     let at = |port: u16| format!("{}:{port}", cluster.net().address(99));
+    let dir = cluster.dir().join(name);
     let elsewhere = json!({
-        "name": "second",
+        "name": name,
         "restapi": {"listen": at(8008), "connect_address": at(8008)},
-        "postgresql": {
-            "listen": at(5432),
-            "connect_address": at(5432),
-            "data_dir": cluster.dir().join("second/data"),
-        },
+        "postgresql": {"listen": at(5432), "connect_address": at(5432), "data_dir": dir.join("data")},
     });
     matriarch_chaos::cluster::spec::merge(&mut tree, &elsewhere);
     let exe = cluster.binary("matriarch");
-    let dir = cluster.dir().join("second");
-    let second = ClusterNode::prepare(&tree, leader.program, exe, dir, &RunAs::choose().unwrap()).unwrap();
+    ClusterNode::prepare(&tree, like.program, exe, dir, &RunAs::choose().unwrap()).unwrap()
+}
+
+/// A second daemon with the same directory or address of the store exits and names the conflict.
+async fn a_second_daemon_of_a_member_is_refused(cluster: &Cluster) {
+    let (leader, _) = cluster.roles().await.unwrap();
+    let postmaster = leader.postmaster();
+    let second = second_daemon(cluster, leader, "second");
     second.start().unwrap();
     assert_eq!(second.wait_end(TIMEOUT).await.unwrap(), Some(1), "{}", second.log());
     assert!(second.log().contains("cannot listen at"), "{}", second.log());
 
-    second.edit(&json!({"raft": {"self_addr": at(2222)}})).unwrap();
+    second.edit(&json!({"raft": {"self_addr": format!("{}:2222", second.rest.ip())}})).unwrap();
     second.start().unwrap();
     assert_eq!(second.wait_end(TIMEOUT).await.unwrap(), Some(1), "{}", second.log());
     let log = second.log();

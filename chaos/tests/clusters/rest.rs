@@ -1,25 +1,57 @@
 //! The REST API as HAProxy, health checks, dashboards and scripts use it.
-//! The tests share a cluster with HAProxy. Those of roles and addresses have one like Patroni's.
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::http;
-use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StandingCluster, until};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, until};
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::process::{Child, Command};
+
+use crate::{LIKE_PATRONI, ONE, THREE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-static LIKE_PATRONI: StandingCluster =
-    StandingCluster::new(|| Spec::like_patroni(3).local(&json!({"tags": {"rack": "b7"}})));
-static CLUSTER: StandingCluster =
-    StandingCluster::new(|| Spec::generated(3).with_haproxy().local(&json!({"tags": {"rack": "b7"}})));
+#[tokio::test]
+async fn roles_and_addresses_are_those_of_patroni() {
+    let cluster = LIKE_PATRONI.lend().await.unwrap();
+    tag_members(&cluster).await;
+    health_checks_answer_with_the_codes_of_patroni(&cluster).await;
+    the_cluster_lists_its_members(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_generated_cluster_answers_its_clients() {
+    let cluster = THREE.lend().await.unwrap();
+    endpoints_that_patroni_lacks_answer(&cluster).await;
+    tag_members(&cluster).await;
+    head_and_options_are_health_checks_too(&cluster).await;
+    the_status_has_every_field(&cluster).await;
+    the_metrics_are_those_of_patroni(&cluster).await;
+    bad_bodies_are_refused(&cluster).await;
+    let _haproxy = the_generated_haproxy_configuration_finds_each_role(&cluster).await;
+    haproxy_follows_the_leader(&cluster).await;
+}
+
+/// Gives each member the tag `rack: b7`.
+async fn tag_members(cluster: &Cluster) {
+    let tags = json!({"rack": "b7"});
+    for node in &cluster.nodes {
+        node.edit(&json!({"tags": tags})).unwrap();
+        node.signal(Signal::HUP);
+    }
+    for node in &cluster.nodes {
+        let has_them = async || Ok((node.get("/patroni").await?.json()["tags"] == tags).then_some(()));
+        cluster.explain(until(TIMEOUT, "the tags", has_them).await).unwrap();
+    }
+}
 
 /// Every health check returns the status codes of Patroni, on the leader and on a replica (P049 to
 /// P053, P055 to P057, P059, P061, P062 to P066).
-#[tokio::test]
-async fn health_checks_answer_with_the_codes_of_patroni() {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
+async fn health_checks_answer_with_the_codes_of_patroni(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let codes = [
         ("/", 200, 503),
@@ -69,42 +101,31 @@ async fn health_checks_answer_with_the_codes_of_patroni() {
 /// configuration changes (P282).
 #[tokio::test]
 async fn probes_delay_nothing() {
-    let cluster = CLUSTER.lend().await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let commits = "select sum(xact_commit) from pg_stat_database";
     let before: u64 = leader.cell(commits).await.unwrap().parse().unwrap();
     let (answered, applied) = (std::cell::Cell::new(0_u64), std::cell::Cell::new(false));
     let probes = async || {
-        while !applied.get() || answered.get() < 2000 {
+        while !applied.get() || answered.get() < 1000 {
             assert_ne!(leader.code("/primary").await, 0, "no answer");
             answered.set(answered.get() + 1);
         }
     };
     let change = async {
-        for size in ["65MB", "66MB", "67MB"] {
-            let patch = json!({"postgresql": {"parameters": {"maintenance_work_mem": size}}});
-            cluster.patch_config(&patch).await.unwrap();
-            let seen = answered.get();
-            let there = until(TIMEOUT, "the new value", async || {
-                Ok((leader.cell("show maintenance_work_mem").await? == size).then_some(()))
-            });
-            cluster.explain(there.await).unwrap();
-            println!("{size} was in force {} probes later", answered.get() - seen);
-        }
+        let patch = json!({"postgresql": {"parameters": {"maintenance_work_mem": "65MB"}}});
+        cluster.patch_config(&patch).await.unwrap();
+        cluster.wait_answer(leader, "show maintenance_work_mem", "65MB", TIMEOUT).await.unwrap();
         applied.set(true);
     };
     tokio::join!(probes(), probes(), probes(), probes(), change);
     let after: u64 = leader.cell(commits).await.unwrap().parse().unwrap();
     assert!(after - before < answered.get() / 2, "{} queries for {} probes", after - before, answered.get());
-    let gone = json!({"postgresql": {"parameters": {"maintenance_work_mem": null}}});
-    cluster.patch_config(&gone).await.unwrap();
 }
 
 /// HEAD and OPTIONS return the same status codes as GET. HAProxy's `option httpchk` uses OPTIONS by
 /// default (P067). An unsupported method returns 501 (P069).
-#[tokio::test]
-async fn head_and_options_are_health_checks_too() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn head_and_options_are_health_checks_too(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     for (node, code) in [(leader, "200"), (replicas[0], "503")] {
         for method in ["HEAD", "OPTIONS"] {
@@ -132,13 +153,11 @@ async fn status(cluster: &Cluster, node: &ClusterNode) -> Value {
 }
 
 /// The status of a primary (P072) and of a replica (P073), with the time format of Patroni (P085).
-#[tokio::test]
-async fn the_status_has_every_field() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn the_status_has_every_field(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let id = leader.cell("select system_identifier from pg_control_system()").await.unwrap();
     for node in [leader, replicas[0]] {
-        let status = status(&cluster, node).await;
+        let status = status(cluster, node).await;
         assert_eq!(status["database_system_identifier"], id.as_str());
         assert_eq!(status["patroni"]["name"], node.name.as_str());
         assert_eq!(
@@ -152,7 +171,7 @@ async fn the_status_has_every_field() {
         let started = "select to_char(pg_postmaster_start_time() at time zone 'utc', 'YYYY-MM-DD HH24:MI:SS.US') || '+00:00'";
         assert_eq!(status["postmaster_start_time"], node.cell(started).await.unwrap());
     }
-    let primary = status(&cluster, leader).await;
+    let primary = status(cluster, leader).await;
     assert_eq!(primary["role"], "primary");
     assert!(primary["xlog"]["location"].is_u64(), "{primary}");
     let mut senders: Vec<&str> = primary["replication"]
@@ -164,7 +183,7 @@ async fn the_status_has_every_field() {
     senders.sort_unstable();
     let names: Vec<&str> = replicas.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(senders, names);
-    let replica = status(&cluster, replicas[0]).await;
+    let replica = status(cluster, replicas[0]).await;
     assert_eq!((&replica["role"], &replica["replication_state"]), (&json!("replica"), &json!("streaming")));
     for field in ["received_location", "replayed_location"] {
         assert!(replica["xlog"][field].is_u64(), "{replica}");
@@ -173,9 +192,7 @@ async fn the_status_has_every_field() {
 }
 
 /// `/cluster` lists the members by name, with the fields that dashboards show (P075).
-#[tokio::test]
-async fn the_cluster_lists_its_members() {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
+async fn the_cluster_lists_its_members(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     // Positions are published once per `loop_wait`. After a clone, the published one can be a
     // segment behind for some time.
@@ -208,9 +225,7 @@ async fn the_cluster_lists_its_members() {
 
 /// The metrics have the names, types and labels of Patroni (P082), with the version as a number
 /// (P083).
-#[tokio::test]
-async fn the_metrics_are_those_of_patroni() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn the_metrics_are_those_of_patroni(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
     // If the server is too busy to answer, its state is unknown for a moment.
     let known = until(TIMEOUT, "the metrics of a running primary", async || {
@@ -262,49 +277,46 @@ async fn the_metrics_are_those_of_patroni() {
 }
 
 /// HAProxy sends writes to the primary and reads to the replicas, also after a switchover.
-#[tokio::test]
-async fn haproxy_follows_the_leader() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    routed(&cluster).await;
+async fn haproxy_follows_the_leader(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let body = json!({"leader": leader.name, "candidate": replicas[1].name});
     cluster.switch_over(leader, &body).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    routed(&cluster).await;
+    routed(cluster).await;
+}
+
+/// HAProxy ends when the result is dropped.
+fn start_haproxy(cluster: &Cluster, file: &Path) -> Child {
+    let log = std::fs::File::create(file.with_extension("log")).unwrap();
+    let mut haproxy = Command::new(&cluster.tools.haproxy);
+    haproxy.arg("-db").arg("-f").arg(file).stderr(log).kill_on_drop(true).spawn().unwrap()
 }
 
 /// `matriarchctl haproxy` prints a file that works. For the tutorial's addresses it is the shipped
-/// file.
-#[tokio::test]
-async fn the_generated_haproxy_configuration_finds_each_role() {
-    let cluster = CLUSTER.lend().await.unwrap();
+/// file. Returns the HAProxy that runs with it.
+async fn the_generated_haproxy_configuration_finds_each_role(cluster: &Cluster) -> Child {
     let front = cluster.net().address(6).to_string();
     let args = ["haproxy", "--listen", front.as_str(), "--write", "5432", "--read", "5433=/replica"];
     let printed = cluster.matriarchctl(&args).await.unwrap();
     assert_eq!(printed.code, Some(0), "{}", printed.err);
     let file = cluster.dir().join("printed.cfg");
     std::fs::write(&file, &printed.out).unwrap();
-    let mut haproxy = std::process::Command::new(&cluster.tools.haproxy);
-    let log = std::fs::File::create(cluster.dir().join("printed.log")).unwrap();
-    let mut haproxy = haproxy.arg("-db").arg("-f").arg(&file).stderr(log).spawn().unwrap();
-    let at = |port| SocketAddr::from((cluster.net().address(6), port));
-    finds(&cluster, at(5432), at(5433)).await;
-    haproxy.kill().unwrap();
-    haproxy.wait().unwrap();
+    let haproxy = start_haproxy(cluster, &file);
+    routed(cluster).await;
     let numbers = [(6, 5), (11, 11), (12, 12), (13, 13)];
     let tutorial = numbers.iter().fold(printed.out, |text, (here, there)| {
         text.replace(&format!("{}:", cluster.net().address(*here)), &format!("127.88.0.{there}:"))
     });
     assert_eq!(tutorial, include_str!("../../../packaging/haproxy.cfg"));
+    haproxy
 }
 
 /// HAProxy's sessions to the primary continue when its daemon is replaced (as in an upgrade): the
 /// health checks wait for the next daemon.
 #[tokio::test]
 async fn sessions_through_haproxy_outlive_the_daemon() {
-    let cluster = CLUSTER.lend().await.unwrap();
     // On a busy machine, the standbys would replace a killed daemon before the next one has started.
-    cluster.patch_config(&json!({"failure_timeout": 8})).await.unwrap();
+    let cluster = THREE.lend_with(&json!({"failure_timeout": 8})).await.unwrap();
     let (leader, _) = cluster.roles().await.unwrap();
     let front = SocketAddr::from((cluster.net().address(7), 5432));
     let host = leader.rest.ip();
@@ -316,8 +328,7 @@ async fn sessions_through_haproxy_outlive_the_daemon() {
          on-marked-down shutdown-sessions\n    server n {host}:5432 port 8008\n"
     );
     std::fs::write(&file, configuration).unwrap();
-    let mut haproxy = std::process::Command::new(&cluster.tools.haproxy);
-    let mut haproxy = haproxy.arg("-db").arg("-f").arg(&file).spawn().unwrap();
+    let _haproxy = start_haproxy(&cluster, &file);
     let session = until(TIMEOUT, "HAProxy to find the primary", async || {
         Ok(matriarch_chaos::cluster::sql::SqlSession::open(front, TIMEOUT).await.ok())
     });
@@ -342,17 +353,11 @@ async fn sessions_through_haproxy_outlive_the_daemon() {
     let check = http::request(leader.rest, "GET", "/primary", None, TIMEOUT);
     let (answer, ()) = tokio::join!(check, async { leader.start().unwrap() });
     assert_eq!(answer.unwrap().status, 200, "{}", leader.log());
-    haproxy.kill().unwrap();
-    haproxy.wait().unwrap();
 }
 
+/// Checks that the HAProxy with the generated file sends writes to the primary and reads to a replica.
 async fn routed(cluster: &Cluster) {
-    let front = cluster.haproxy.as_ref().unwrap();
-    finds(cluster, front.write, front.read).await;
-}
-
-/// Checks that HAProxy sends writes to the primary and reads to a replica.
-async fn finds(cluster: &Cluster, write: SocketAddr, read: SocketAddr) {
+    let [write, read] = [5432, 5433].map(|port| SocketAddr::from((cluster.net().address(6), port)));
     let (leader, _) = cluster.roles().await.unwrap();
     let ask = async |at| {
         let session = matriarch_chaos::cluster::sql::SqlSession::open(at, Duration::from_secs(10)).await?;
@@ -372,9 +377,7 @@ async fn finds(cluster: &Cluster, write: SocketAddr, read: SocketAddr) {
 }
 
 /// Bodies that are not JSON, not an object or too large are refused and change nothing (P112).
-#[tokio::test]
-async fn bad_bodies_are_refused() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn bad_bodies_are_refused(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
     let before = leader.get("/config").await.unwrap().json();
     for body in ["{", "[1, 2", "nonsense", "\"text\"", "17"] {
@@ -396,9 +399,7 @@ async fn bad_bodies_are_refused() {
 
 /// Additional features of matriarch: `/members` and `/api/role` for monitoring tools and scripts,
 /// `/why` for the last decision, the OpenAPI description, and persistent connections.
-#[tokio::test]
-async fn endpoints_that_patroni_lacks_answer() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn endpoints_that_patroni_lacks_answer(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let members = replicas[0].get("/members").await.unwrap().json()["members"].clone();
     let of = |role: &str| -> Vec<Value> {

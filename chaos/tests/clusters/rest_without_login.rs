@@ -11,18 +11,26 @@ use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The log says when REST is open, also after a reload of the file.
 #[tokio::test]
-async fn the_log_says_whether_rest_is_open() {
-    let open = json!({"restapi": {"authentication": Value::Null}, "matriarch": {"rest_without_login": true}});
-    let cluster = Cluster::healthy(Spec::generated(1).local(&open).own("its files have no login for REST"))
-        .await
-        .unwrap();
-    let node = &cluster.nodes[0];
+async fn rest_without_a_login_is_closed_unless_the_file_opens_it() {
+    let spec = Spec { cached_initdb: true, ..Spec::like_patroni(2) };
+    let spec = spec.local(&json!({"restapi": {"authentication": Value::Null}}));
+    let cluster = Cluster::healthy(spec.own("its files have no login for REST")).await.unwrap();
+    other_hosts_change_nothing_where_no_login_is_configured(&cluster).await;
+    the_log_says_whether_rest_is_open(&cluster).await;
+}
+
+/// The log says when REST is open, also after a reload of the file.
+async fn the_log_says_whether_rest_is_open(cluster: &Cluster) {
+    let node = cluster.roles().await.unwrap().1[0];
+    node.stop(TIMEOUT).await.unwrap();
+    let from = node.log().len();
     let said = async |text: &str| {
-        let found = until(TIMEOUT, text, async || Ok(node.log().contains(text).then_some(()))).await;
+        let found = until(TIMEOUT, text, async || Ok(node.log()[from..].contains(text).then_some(()))).await;
         cluster.explain(found).unwrap();
     };
+    node.edit(&json!({"matriarch": {"rest_without_login": true}})).unwrap();
+    node.start().unwrap();
     said("every client that reaches the REST port may change this cluster").await;
     let login = json!({"restapi": {"authentication": {"username": "admin", "password": "a long password"}}});
     node.edit(&login).unwrap();
@@ -30,13 +38,7 @@ async fn the_log_says_whether_rest_is_open() {
     said("the REST API now requires a login for changes").await;
 }
 
-#[tokio::test]
-async fn other_hosts_change_nothing_where_no_login_is_configured() {
-    let open = json!({"restapi": {"authentication": Value::Null}});
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(2).local(&open).own("its files have no login for REST"))
-            .await
-            .unwrap();
+async fn other_hosts_change_nothing_where_no_login_is_configured(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
 
     let command = json!({"postgresql": {"parameters": {"archive_command": "true"}}});

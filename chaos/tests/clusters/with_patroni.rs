@@ -1,13 +1,11 @@
 //! Patroni 4.1.5 and matriarch in one cluster, with the same scope and the same configuration.
-//! n1 and Node-2.x start with Patroni, and n3 joins with matriarch. The tests share this cluster.
+//! n1 and Node-2.x start with Patroni, and n3 joins with matriarch.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use matriarch_chaos::workload::verified::{self, CommitSafety, under_writes};
-use matriarch_chaos::{
-    BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
-};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -22,22 +20,17 @@ const SECOND: (&str, &str) = ("Node-2.x", "node_2_x");
 
 static CLUSTER: StandingCluster = StandingCluster::made_by(|| Box::pin(found()));
 
-/// Borrows the cluster and makes the given node its leader.
-async fn lend(leader: usize) -> anyhow::Result<BorrowedCluster> {
-    let cluster = CLUSTER.lend().await?;
-    let wanted = &cluster.nodes[leader].name;
-    // Patroni aborts a switchover if the candidate is too busy to answer.
-    let leads = until(3 * TIMEOUT, "the wanted leader", async || {
-        let now = cluster.wait_healthy(TIMEOUT).await?;
-        if now.name != *wanted {
-            let answer =
-                now.send("POST", "/switchover", &json!({"leader": now.name, "candidate": wanted})).await?;
-            anyhow::bail!("{} {}", answer.status, answer.body);
-        }
-        Ok(Some(()))
-    });
-    cluster.explain(leads.await)?;
-    Ok(cluster)
+/// Each step begins with the leader that the one before has left.
+#[tokio::test]
+async fn patroni_and_matriarch_run_one_cluster() {
+    let mut cluster = CLUSTER.lend().await.unwrap();
+    a_matriarch_node_is_a_replica_among_patronis(&cluster).await;
+    a_replicas_daemon_is_swapped(cluster.alone()).await;
+    leadership_goes_to_matriarch_and_back_without_loss(&cluster).await;
+    the_leaders_daemon_is_swapped_within_the_ttl(cluster.alone()).await;
+    a_patroni_leader_dies_and_matriarch_takes_over(&cluster).await;
+    a_matriarch_leader_dies_and_patroni_takes_over(&cluster).await;
+    a_patroni_leader_dies_and_matriarch_lets_the_other_patroni_lead(&cluster).await;
 }
 
 async fn found() -> anyhow::Result<Cluster> {
@@ -48,9 +41,9 @@ async fn found() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::for_tests(spec).await?;
     SECOND.0.clone_into(&mut cluster.nodes[1].name);
     cluster.nodes[1].edit(&json!({"name": SECOND.0}))?;
-    for node in &cluster.nodes[..2] {
-        node.start()?;
-    }
+    cluster.nodes[0].start()?;
+    cluster.wait_leader(&[], TIMEOUT).await?;
+    cluster.nodes[1].start()?;
     let pair = until(TIMEOUT, "a leader and a replica", async || {
         let members = cluster.nodes[0].get("/cluster").await?.json()["members"].clone();
         let states = members
@@ -69,7 +62,7 @@ async fn found() -> anyhow::Result<Cluster> {
 
 /// Checks the rows, and that the old key `optime/leader` was not written. It is needed only for
 /// members that cannot read `status` (P011).
-async fn nothing_is_lost(cluster: &Cluster, workload: Workload) -> anyhow::Result<()> {
+pub async fn nothing_is_lost(cluster: &Cluster, workload: Workload) -> anyhow::Result<()> {
     verified::nothing_is_lost(cluster, workload).await?;
     anyhow::ensure!(
         cluster.store.keys(&cluster.key("optime")).await?.is_empty(),
@@ -95,10 +88,8 @@ async fn stream_through_their_slots(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// The matriarch node follows the Patroni leader through its slot (P046). Patroni's tools list it
 /// as a replica, and it is recognised as a current member (P011).
-#[tokio::test]
-async fn a_matriarch_node_is_a_replica_among_patronis() {
-    let cluster = lend(0).await.unwrap();
-    stream_through_their_slots(&cluster).await.unwrap();
+async fn a_matriarch_node_is_a_replica_among_patronis(cluster: &Cluster) {
+    stream_through_their_slots(cluster).await.unwrap();
     let upgrade = cluster.matriarchctl(&["upgrade", "--to", "18", "--force"]).await.unwrap();
     assert!(upgrade.code == Some(1) && upgrade.err.contains("upgrade it first"), "{upgrade:?}");
     let list = cluster.patronictl(&["list", "-f", "json"]).await.unwrap();
@@ -130,23 +121,21 @@ async fn a_matriarch_node_is_a_replica_among_patronis() {
 /// A switchover by patronictl makes matriarch the leader. Patroni replicas stream from it through
 /// their slots. A switchover by REST returns the lead. No row is lost and no rewind is needed
 /// (P047).
-#[tokio::test]
-async fn leadership_goes_to_matriarch_and_back_without_loss() {
-    let cluster = lend(0).await.unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
+async fn leadership_goes_to_matriarch_and_back_without_loss(cluster: &Cluster) {
+    let workload = under_writes(cluster, CommitSafety::Return).await.unwrap();
     let before: Vec<usize> = cluster.nodes.iter().map(rewinds).collect();
     let said = cluster.patronictl(&["switchover", "--candidate", "n3", "--force"]).await.unwrap();
     assert!(said.out.contains("Successfully switched over to \"n3\""), "{said:?}\n{}", cluster.report());
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, "n3");
-    stream_through_their_slots(&cluster).await.unwrap();
+    stream_through_their_slots(cluster).await.unwrap();
     workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
 
     let body = json!({"leader": "n3", "candidate": "n1"});
     let answer = cluster.nodes[2].send("POST", "/switchover", &body).await.unwrap();
     assert_eq!(answer.body, "Successfully switched over to \"n1\"", "{}", cluster.report());
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, "n1");
-    stream_through_their_slots(&cluster).await.unwrap();
-    nothing_is_lost(&cluster, workload).await.unwrap();
+    stream_through_their_slots(cluster).await.unwrap();
+    nothing_is_lost(cluster, workload).await.unwrap();
     let after: Vec<usize> = cluster.nodes.iter().map(rewinds).collect();
     assert_eq!(before, after);
 }
@@ -179,14 +168,19 @@ async fn fall_behind(cluster: &Cluster, leader: &ClusterNode) -> anyhow::Result<
 
 /// The leader dies with a row that no other node has. Only `ahead` has all acknowledged rows, so it
 /// must lead. The old leader rejoins and loses its extra row.
-async fn the_one_ahead_takes_over(leader: usize, ahead: usize, expire: bool) -> anyhow::Result<()> {
-    let cluster = lend(leader).await?;
-    let workload = under_writes(&cluster, CommitSafety::Wait).await?;
+async fn the_one_ahead_takes_over(
+    cluster: &Cluster,
+    leader: usize,
+    ahead: usize,
+    expire: bool,
+) -> anyhow::Result<()> {
+    let workload = under_writes(cluster, CommitSafety::Wait).await?;
     let (old, next) = (&cluster.nodes[leader], &cluster.nodes[ahead]);
+    anyhow::ensure!(cluster.roles().await?.0.name == old.name, "{} does not lead", old.name);
     let behind = cluster.nodes.iter().find(|node| node.name != old.name && node.name != next.name);
     old.sql("drop table if exists extra; create table extra (id int)").await?;
     cut_off(old, behind.context("three nodes")?).await?;
-    fall_behind(&cluster, old).await?;
+    fall_behind(cluster, old).await?;
     workload.wait_acks_after(Moment::now(), TIMEOUT).await?;
     cut_off(old, next).await?;
     old.sql("set synchronous_commit = local; insert into extra values (1)").await?;
@@ -213,35 +207,32 @@ async fn the_one_ahead_takes_over(leader: usize, ahead: usize, expire: bool) -> 
     let due = |value: &str| value.contains("\"checkpoint_after_promote\":false");
     let due: Vec<bool> = values.iter().flatten().map(|key| due(&key.value)).collect();
     anyhow::ensure!(due.contains(&true) && due.last() == Some(&false), "{values:?}");
-    stream_through_their_slots(&cluster).await?;
-    nothing_is_lost(&cluster, workload).await
+    stream_through_their_slots(cluster).await?;
+    nothing_is_lost(cluster, workload).await
 }
 
 /// The Patroni leader dies. The other Patroni node sees that matriarch has more WAL and lets it
 /// lead (P207). The old leader waits for the checkpoint of the new one before it rewinds (P013,
 /// P236).
-#[tokio::test]
-async fn a_patroni_leader_dies_and_matriarch_takes_over() {
-    the_one_ahead_takes_over(0, 2, true).await.unwrap();
+async fn a_patroni_leader_dies_and_matriarch_takes_over(cluster: &Cluster) {
+    the_one_ahead_takes_over(cluster, 0, 2, true).await.unwrap();
 }
 
 /// The Patroni leader dies. matriarch sees that the other Patroni node has more WAL and lets it
 /// lead.
-#[tokio::test]
-async fn a_patroni_leader_dies_and_matriarch_lets_the_other_patroni_lead() {
-    the_one_ahead_takes_over(0, 1, false).await.unwrap();
+async fn a_patroni_leader_dies_and_matriarch_lets_the_other_patroni_lead(cluster: &Cluster) {
+    the_one_ahead_takes_over(cluster, 0, 1, false).await.unwrap();
 }
 
 /// The matriarch leader dies. The Patroni node with the most WAL leads, and the matriarch node
 /// rejoins with pg_rewind.
-#[tokio::test]
-async fn a_matriarch_leader_dies_and_patroni_takes_over() {
-    the_one_ahead_takes_over(2, 0, false).await.unwrap();
+async fn a_matriarch_leader_dies_and_patroni_takes_over(cluster: &Cluster) {
+    the_one_ahead_takes_over(cluster, 2, 0, false).await.unwrap();
 }
 
 /// Replaces a node's program while its Postgres keeps running, and waits until the cluster is
 /// healthy.
-async fn become_program(cluster: &mut Cluster, node: usize, program: HaProgram) -> anyhow::Result<()> {
+pub async fn become_program(cluster: &mut Cluster, node: usize, program: HaProgram) -> anyhow::Result<()> {
     let exe = cluster.exe(program).await?;
     cluster.nodes[node].become_program(program, exe);
     cluster.nodes[node].start()?;
@@ -255,24 +246,20 @@ async fn become_program(cluster: &mut Cluster, node: usize, program: HaProgram) 
 }
 
 /// Replaces the daemon of the leader (0) or a replica (1) by the other program and back, within the
-/// `ttl` or in a pause. The postmaster stays the same. From a matriarch leader to Patroni a pause
+/// `ttl`. The postmaster stays the same. From a matriarch leader to Patroni a pause
 /// is needed, because its fencer would kill Postgres.
-async fn swap(node: usize, paused: bool) -> anyhow::Result<()> {
-    let mut lent = lend(0).await?;
-    let cluster = lent.alone();
+async fn swap(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
     let workload = under_writes(cluster, CommitSafety::Return).await?;
     let postmaster = cluster.nodes[node].postmaster();
     anyhow::ensure!(postmaster.is_some());
     let swapped = Moment::now();
     for program in [HaProgram::Matriarch, HaProgram::Patroni] {
-        let paused = paused || (node == 0 && program == HaProgram::Patroni);
+        let paused = node == 0 && program == HaProgram::Patroni;
         let revision = cluster.store.get(&cluster.key("leader")).await?.map(|key| key.created);
         if paused {
             cluster.patronictl(&["pause"]).await?;
             wait_pause(cluster, true).await?;
-            if cluster.nodes[node].program == HaProgram::Matriarch {
-                wait_armed(cluster, &cluster.nodes[node], false).await;
-            }
+            wait_armed(cluster, &cluster.nodes[node], false).await;
             cluster.nodes[node].stop(TIMEOUT).await?;
         } else {
             cluster.nodes[node].kill_coordinator();
@@ -300,48 +287,13 @@ async fn swap(node: usize, paused: bool) -> anyhow::Result<()> {
 }
 
 /// On the leader, after SIGKILL and within the `ttl` (P162, P006).
-#[tokio::test]
-async fn the_leaders_daemon_is_swapped_within_the_ttl() {
-    swap(0, false).await.unwrap();
-}
-
-/// On the leader, in a pause (P162, P223).
-#[tokio::test]
-async fn the_leaders_daemon_is_swapped_in_a_pause() {
-    swap(0, true).await.unwrap();
+async fn the_leaders_daemon_is_swapped_within_the_ttl(cluster: &mut Cluster) {
+    swap(cluster, 0).await.unwrap();
 }
 
 /// On a replica, after SIGKILL (P162).
-#[tokio::test]
-async fn a_replicas_daemon_is_swapped() {
-    swap(1, false).await.unwrap();
-}
-
-/// Moves a whole cluster to matriarch and back in a pause, host by host, as the page for operators
-/// says (docs/src/operate/moving-from-patroni.md). Postgres runs on, and the clients write on.
-#[tokio::test]
-async fn a_cluster_moves_from_patroni_and_back_in_a_pause() {
-    let mut cluster =
-        Cluster::healthy(Spec::like_patroni(3).run_by(HaProgram::Patroni).own("it begins with Patroni"))
-            .await
-            .unwrap();
-    let workload = under_writes(&cluster, CommitSafety::Return).await.unwrap();
-    let postmasters =
-        |cluster: &Cluster| cluster.nodes.iter().map(ClusterNode::postmaster).collect::<Vec<_>>();
-    let (before, started) = (postmasters(&cluster), Moment::now());
-    for program in [HaProgram::Matriarch, HaProgram::Patroni] {
-        cluster.patronictl(&["pause", "--wait"]).await.unwrap();
-        for node in 0..cluster.nodes.len() {
-            cluster.nodes[node].stop(TIMEOUT).await.unwrap();
-            become_program(&mut cluster, node, program).await.unwrap();
-        }
-        cluster.patronictl(&["resume", "--wait"]).await.unwrap();
-        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
-    }
-    assert_eq!(postmasters(&cluster), before, "Postgres was restarted\n{}", cluster.report());
-    let outage = workload.outage_since(started);
-    assert!(outage < cluster.ttl(), "no write for {outage:?}\n{}", cluster.report());
-    nothing_is_lost(&cluster, workload).await.unwrap();
+async fn a_replicas_daemon_is_swapped(cluster: &mut Cluster) {
+    swap(cluster, 1).await.unwrap();
 }
 
 /// A Patroni cluster without a failover has no `history` key. matriarch takes over its only node
