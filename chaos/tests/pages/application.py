@@ -7,10 +7,10 @@ import shutil
 import managed_service
 from book import Page, play, show
 from hosts import until
-from steps import FILE, healthy, install, new_cluster, sql
+from steps import FILE, healthy, install, installed_cluster, sql
 
 DJANGO = """
-import sys, time, django, dj_database_url
+import os, sys, time, django, dj_database_url
 from django.conf import settings
 database = dj_database_url.parse(sys.argv[1])
 settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth"])
@@ -19,7 +19,7 @@ from django.contrib.auth.models import Group
 from django.core.management import call_command
 from django.db import connection, transaction
 call_command("migrate", verbosity=0)
-while not time.sleep(0.02):
+while not time.sleep(0.02 if os.path.exists("/tmp/rush") else 0.5):
     try:
         with transaction.atomic():
             group = Group.objects.create(name=f"django {time.time_ns()}")
@@ -38,7 +38,7 @@ async function write(client) {
     const name = `node ${client} ${number}`;
     await pool.query("insert into auth_group (name) values ($1)", [name])
       .then(() => console.log(name), error => console.log("FAILED", error.message));
-    await new Promise(resume => setTimeout(resume, 30));
+    await new Promise(resume => setTimeout(resume, require("fs").existsSync("/tmp/rush") ? 30 : 500));
   }
 }
 [1, 2, 3].forEach(write);
@@ -46,7 +46,7 @@ async function write(client) {
 
 
 def run(machine):
-    members = n1, n2, n3 = new_cluster(machine, is_shown=True)
+    members = n1, n2, n3 = installed_cluster(machine)
     pool, databases, tuning = (Page(f"operate/{name}.md") for name in ["pgbouncer", "databases", "settings"])
     # Debian's package starts a PgBouncer of its own on localhost.
     until("the pools", lambda: n1.run("matriarchctl connection-string --pool").count("6432") == 3)
@@ -69,26 +69,28 @@ def run(machine):
     def failures():
         return [line for log in logs for line in n1.read(log).splitlines() if line.startswith("FAILED")]
 
-    def go_on():
-        """A session ends with its primary. Each application must find the next one by itself."""
+    def go_on(command=""):
+        """A session ends with its primary. Each application must find the next one by itself.
+
+        The applications write at their full pace only during the command and this check.
+        """
+        n1.run(f"touch /tmp/rush; {command}")
         for log in logs:
             seen = len(n1.read(log))
             newest = lambda: n1.read(log)[seen:].splitlines()[-10:]
             until("new rows", lambda: sum(not line.startswith("FAILED") for line in newest()) == 10)
+        n1.run("rm /tmp/rush")
 
-    n1.run("matriarchctl switchover --force")
-    go_on()
+    go_on("matriarchctl switchover --force")
     healthy(members)
-    n1.run("matriarchctl restart --force")
-    go_on()
+    go_on("matriarchctl restart --force")
     (n4,) = machine.boot(n4=4)
     n4.run("MATRIARCH_MEMORY=1GB matriarch join " + n1.run("matriarchctl member add n4 10.0.0.4 2>/dev/null").split("join ")[1])
     members = [*members, n4]
     healthy(members)
     assert sql(n4, "show shared_buffers") == "256MB" != sql(n1, "show shared_buffers")
     before = failures()
-    n1.run("matriarchctl new-passwords --force")
-    go_on()
+    go_on("matriarchctl new-passwords --force")
     assert failures() == before, failures()[len(before):]
     healthy(members)
     # As `member add` asks. The application at a pool needs no change.
@@ -96,12 +98,10 @@ def run(machine):
     longer = uri.replace("10.0.0.3", "10.0.0.3,10.0.0.4").replace("port=5432", "port=5432,5432")
     n1.run(f"mv {logs[0]} {logs[0]}.first")
     start(n1, "django", "python3", DJANGO, longer)
-    n1.run("matriarchctl switchover --candidate n4 --force")
-    go_on()
+    go_on("matriarchctl switchover --candidate n4 --force")
     # The pool of a host follows the leader while its daemon is down.
     n2.run("systemctl stop matriarch")
-    n1.run("matriarchctl switchover --candidate n1 --force")
-    go_on()
+    go_on("matriarchctl switchover --candidate n1 --force")
     n2.run("systemctl start matriarch")
     leader = healthy(members)[0]
     go_on()

@@ -1,5 +1,6 @@
 """Reads the commands of a page of the book, runs them as they stand there, and notes which ones were run."""
 
+import functools
 import pathlib
 import re
 import subprocess
@@ -23,12 +24,20 @@ PLAYED = set()
 PATIENCE = 90
 
 
+def is_complete(lines: str) -> bool:
+    """Asks bash whether a command ends here, unless it has only plain words."""
+    if COMMAND.match(lines) and re.fullmatch(r"[\w ./=:,@-]+\n", lines):
+        return True
+    return not lines.endswith("\\\n") and not subprocess.run(["bash", "-nc", lines], capture_output=True).returncode
+
+
+@functools.cache
 def command_lines(script):
     """Splits a script into complete commands. One of them can have several lines."""
     found, lines = [], ""
     for line in script.splitlines(keepends=True):
         lines += line
-        if not line.endswith("\\\n") and not subprocess.run(["bash", "-nc", lines], capture_output=True).returncode:
+        if is_complete(lines):
             found.append(lines.strip())
             lines = ""
     return [command for command in found if command and not command.startswith("#")]

@@ -30,7 +30,7 @@ while True:
         session = psycopg2.connect(sys.argv[1])
         session.autocommit = True
         with session.cursor() as cursor:
-            while not time.sleep(0.02):
+            while not time.sleep(0.05):
                 cursor.execute("insert into moved values (%s)", [now := time.time_ns()])
                 print(now, flush=True)
     except psycopg2.Error:
@@ -153,7 +153,6 @@ def run(machine):
     leader, *_ = with_patroni(members)
     sql(leader, "create table moved (id bigint)")
     play(leader, PAGE.command("patronictl edit-config"), fill={"patronictl edit-config": f"{PATRONICTL} edit-config --force -p work_mem=7MB"})
-    writer = Writer(n1)
 
     n3.run("pkill -STOP -f bin/patroni.*yml$")
     assert "Patroni on n3 does not answer" in n1.run("! " + PAGE.block("--from-patroni")[0])
@@ -170,6 +169,7 @@ def run(machine):
         n1.run(f"sed 's|{DATA}|&-new|; s/8008/8009/' /etc/patroni/config.yml > new.yml", user="postgres")
         assert "API v2" in n1.run("! matriarch new.yml", user="postgres")
 
+    writer = Writer(n1)
     for _ in range(2 if "PATRONI_STORE" in os.environ else 1):
         leader, second, _ = with_patroni(members)
         switch = f"switchover --leader {leader.name} --candidate {second.name} --force"

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import select
 import shutil
 import signal
 import stat
@@ -34,13 +35,14 @@ def call(*command):
 def until(what, probe):
     """Waits until `probe` returns something. A command that fails counts as "not yet"."""
     end, last = time.monotonic() + TIMEOUT, None
-    while time.monotonic() < end:
+    while (began := time.monotonic()) < end:
         try:
             if found := probe():
                 return found
         except Failed as error:
             last = error
-        time.sleep(0.3)
+        # A probe that costs more is repeated less often.
+        time.sleep(min(0.3 + 5 * (time.monotonic() - began), 1.5))
     raise Failed(f"waited {TIMEOUT} s for {what}, in vain\n{last or ''}")
 
 
@@ -82,6 +84,12 @@ class Host:
         (self.root / "etc/sudoers.d/memory").write_text("Defaults env_keep += MATRIARCH_MEMORY\n")
         (self.root / "var/lib/matriarch").rmdir()
         (self.root / "etc/matriarch").rmdir()
+        # systemd runs its generators at each reload. They are for disks, consoles and scripts that a host lacks.
+        masks = self.root / "etc/systemd/system-generators"
+        masks.mkdir(exist_ok=True)
+        for generator in pathlib.Path("/usr/lib/systemd/system-generators").glob("systemd-*"):
+            (masks / generator.name).unlink(missing_ok=True)
+            (masks / generator.name).symlink_to("/dev/null")
 
         groups = [group / name for group in machine.cgroups]
         for group in groups:
@@ -140,8 +148,14 @@ class Host:
         state = f"/tmp/shell-of-{user}"
         keep = f"{{ declare -px; printf 'cd %q\\n' \"$PWD\"; }} > {state}.$$; mv -f {state}.$$ {state}"
         script = f"set -eo pipefail; cd /tmp; [ ! -e {state} ] || . {state}\n{command}\n{keep}"
-        enter = ["nsenter", "--all", "--target", self.init, "runuser", "-u", user, "--", "bash", "-c", script]
+        login = [] if user == "root" else ["runuser", "-u", user, "--"]
+        return self.execute([*login, "bash", "-c", script], typed, f"{user}@{self.name}: {command}")
+
+    def execute(self, words, typed, label):
+        """Runs a program as root, without a shell, and returns its output."""
+        enter = ["nsenter", "--all", "--target", self.init, *words]
         environment = {"PATH": PATH, "LANG": "C.UTF-8", "COLUMNS": COLUMNS, "MATRIARCH_MEMORY": "512MB"}
+        environment |= {"HOME": "/root", "SHELL": "/bin/bash", "USER": "root", "LOGNAME": "root"}
         # A program that stays in the background would keep a pipe open.
         with tempfile.NamedTemporaryFile() as out:
             streams = {"stdin": subprocess.PIPE, "stdout": out, "stderr": out}
@@ -150,21 +164,28 @@ class Host:
                 with contextlib.suppress(BrokenPipeError), process.stdin:
                     process.stdin.write(typed)
             end, answered = time.monotonic() + TIMEOUT, 0
+            ending = os.pidfd_open(process.pid)
             while process.poll() is None and time.monotonic() < end:
-                time.sleep(0.02)
+                select.select([ending], [], [], 0.2)
                 printed = pathlib.Path(out.name).read_text(errors="replace")
                 if callable(typed) and printed[answered:].endswith(": "):
                     if (answer := typed(printed[answered:])) is not None:
                         answered = len(printed)
                         print(answer, file=process.stdin, flush=True)
+            os.close(ending)
             status = "none, it does not end" if process.poll() is None else process.returncode
             printed = pathlib.Path(out.name).read_text(errors="replace")
         if status:
-            raise Failed(f"{user}@{self.name}: {command}\nexit status: {status}\n{printed}")
+            raise Failed(f"{label}\nexit status: {status}\n{printed}")
         return printed
 
     def read(self, path):
-        return self.run(f"cat {path}")
+        if not path.startswith("/"):
+            return self.run(f"cat {path}")
+        try:
+            return pathlib.Path(f"/proc/{self.init}/root{path}").read_text(errors="replace")
+        except OSError as error:
+            raise Failed(f"{self.name}: {error}") from None
 
     def write(self, path, text, user="root"):
         self.run(f"cat > {path}", text, user)

@@ -76,14 +76,14 @@ def run(machine, members):
     follow(desk, "bash cutover", "All 5 tables are equal")
     print(f"the cutover took {time.monotonic() - began:.1f} s")
     follow(desk, "--blobs")
-    first_id = sql(desk, "insert into orders default values returning id", f"'{uri}'")
+    first_id = sql(desk, "insert into orders default values returning id", uri)
     follow(desk, "drop subscription")
 
     for write in ["delete from orders", 'insert into "Events" values (1)', "truncate events_1"]:
         assert "has moved" in desk.run(f"! psql service=source -c '{write}' 2>&1", user="postgres")
     source.run("systemctl stop writer")
     confirmed = source.read("/tmp/confirmed").split()
-    assert set(confirmed) <= set(sql(desk, "select id from orders", f"'{uri}'").split())
+    assert set(confirmed) <= set(sql(desk, "select id from orders", uri).split())
     assert int(first_id) > max(map(int, confirmed)), "the sequence does not continue"
     for query, expected in {
         "select visits from customers where id = 1": str(len(confirmed)),
@@ -93,7 +93,7 @@ def run(machine, members):
         "select string_agg(distinct tableowner, ',') from pg_tables where schemaname = 'public'": "sales",
         "select has_table_privilege('analysts', 'orders', 'select')": "t",
     }.items():
-        assert sql(desk, query, f"'{uri}'") == expected, query
+        assert sql(desk, query, uri) == expected, query
     assert sql(source, "select slot_name from pg_replication_slots") == ""
     print(f"{len(confirmed)} confirmed rows were imported")
 

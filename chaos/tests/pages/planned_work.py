@@ -2,7 +2,7 @@
 
 from book import Page, play, show
 from hosts import until
-from steps import DATA, FILE, MAJOR, healthy, make_leader, new_cluster, runbook, sql
+from steps import DATA, FILE, MAJOR, PSQL, healthy, make_leader, new_cluster, runbook, sql
 
 
 def run(machine):
@@ -28,7 +28,7 @@ def run(machine):
     play(n1, proxies.block("haproxy -c"))
     play(n1, proxies.block("--read"), "/replica?tag_site=east")
     proxy.run("cat > /etc/haproxy/haproxy.cfg; systemctl start haproxy", n1.read("haproxy.cfg"))
-    write = f"{password} psql -h localhost -p 5000 -U postgres -c 'create database shop'"
+    write = f"{password} {PSQL} -h localhost -p 5000 -U postgres -c 'create database shop'"
     until("a write through HAProxy", lambda: proxy.run(write))
     for host in members:
         until("the new database", lambda: sql(host, "select 1", "shop"))
@@ -39,7 +39,7 @@ def run(machine):
     proxy.write("/etc/pgbouncer/userlist.txt", f'"matriarch" "secret4"\n"postgres" "{password.split("=")[1]}"\n')
     play(proxy, proxies.block("%include"), fill={"10.0.0.1$i": "10.0.0.$i"})
     proxy.run("systemctl start pgbouncer; export PGPASSWORD=secret4")
-    through = f"{password} psql -h 10.0.0.21 -p 6432 -U postgres -Atc 'select inet_server_addr()' shop"
+    through = f"{password} {PSQL} -h 10.0.0.21 -p 6432 -U postgres -Atc 'select inet_server_addr()' shop"
     # No member knows this PgBouncer yet, so none ends the pause.
     proxy.run("psql -h 10.0.0.21 -p 6432 -U matriarch pgbouncer -c 'pause shop'")
     play(proxy, proxies.block("show databases"), "RESUME")
@@ -141,8 +141,9 @@ def rolling_reboot(members, proxy, password):
     """Reboots all hosts without a pause, the leader last, while a client writes through HAProxy."""
     leader, *replicas = healthy(members)
     sql(leader, "create table reboot (id serial, at timestamptz default now())")
-    insert = f"{password} psql -h localhost -p 5000 -U postgres -Atqc 'insert into reboot default values returning id'"
-    proxy.write("/tmp/writer", f"while sleep 0.1; do {insert}; done > /tmp/confirmed")
+    psql = f"{password} {PSQL} -h localhost -p 5000 -U postgres"
+    insert = f"{psql} -Atqc 'insert into reboot default values returning id'"
+    proxy.write("/tmp/writer", f"while sleep 0.2; do {insert}; done > /tmp/confirmed")
     proxy.run("systemd-run --unit writer sh /tmp/writer")
     until("the first row", lambda: proxy.read("/tmp/confirmed"))
     for host in [*replicas, leader]:

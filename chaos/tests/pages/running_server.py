@@ -20,7 +20,7 @@ def start_writer(leader, replica):
     states = "echo show stat | socat stdio /run/haproxy/admin.sock"
     until("the first health check", lambda: leader.run(f"{states} | grep '^write,{replica.name},.*,DOWN,'"))
     sql(leader, "create table moved (at timestamptz default now())")
-    inserts = "until [ -e /tmp/stop ]; do echo 'insert into moved default values;'; sleep 0.02; done"
+    inserts = "until [ -e /tmp/stop ]; do echo 'insert into moved default values;'; sleep 0.1; done"
     psql = "PGPASSWORD=secret1 psql -X -v ON_ERROR_STOP=1 -h 127.0.0.1 -p 5000 -U postgres"
     leader.write("/tmp/writer", f"exec > /tmp/answers 2>&1; {inserts} | {psql}; echo exit $?")
     leader.run("systemd-run sh /tmp/writer")
@@ -118,6 +118,9 @@ def run(machine):
         play(n1, command, typed=lambda question: "secret3", fill=in_terminal)
     for host in members:
         play(host, security.command("systemctl reload"))
+    # A leader that etcd has refused is in failsafe mode until it has logged in, and does not switch over.
+    since_reload = "journalctl -q -o cat -t matriarch | sed -n '/configuration reloaded/,$p'"
+    until("the leader's login", lambda: "the leader with the lock" in leader.run(since_reload))
     make_leader(members, replica)
     play(replica, security.command("--generate-config"), user="postgres", fill={"FILE": "new.yml"})
     play(n1, security.command("check FILE"), "can be used", user="postgres", fill={"FILE": FILE})

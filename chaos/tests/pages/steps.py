@@ -14,12 +14,17 @@ from outputs import MACHINE
 FILE = "/etc/matriarch/matriarch.yml"
 DATA = "/var/lib/postgresql/matriarch"
 MAJOR = max((path.parents[1].name for path in pathlib.Path("/usr/lib/postgresql").glob("*/bin/postgres")), key=int)
+# Debian's /usr/bin/psql is a Perl script that costs more than most queries. Only the pages' commands go through it.
+PSQL = f"/usr/lib/postgresql/{MAJOR}/bin/psql"
+ORDERS = "create table orders as select generate_series(1, 1000) as id, now() as created"
 book.PLACEHOLDERS.update({"CLUSTER": "main", "DATA_DIR": DATA, "/15/": f"/{MAJOR}/", " 15 main": f" {MAJOR} main"})
 install, runbook, symptoms = (Page(f"operate/{name}.md") for name in ["install", "runbook", "symptoms"])
 
 
 def sql(host, text, database="postgres"):
-    return host.run(f"psql -AtqX -v ON_ERROR_STOP=1 {database}", text, "postgres").strip()
+    psql = "setpriv --reuid postgres --regid postgres --clear-groups --reset-env".split()
+    psql += [PSQL, "-AtqX", "-v", "ON_ERROR_STOP=1", database]
+    return host.execute(psql, text, f"postgres@{host.name}: psql {database}: {text}").strip()
 
 
 def merge(tree, patch):
@@ -45,10 +50,12 @@ def healthy(members):
 
     def look():
         rows = json.loads(members[0].run("matriarchctl why -f json 2>/dev/null"))
+        able = {row["Member"] for row in rows if row.get("Keeps it from leading") == "nothing"}
+        if len(able) < len(members) - 1:
+            raise Failed(rows)
         states = json.loads(members[0].run("matriarchctl list -f json 2>/dev/null"))
         up = [row for row in states if row["State"] in ["running", "streaming"]]
         leaders = [row["Member"] for row in up if "Leader" in row["Role"]]
-        able = {row["Member"] for row in rows if row.get("Keeps it from leading") == "nothing"}
         others = [row["Member"] for row in states if row["State"] == "streaming" and row["Member"] in able]
         if len(leaders) != 1 or len(leaders + others) != len(members):
             raise Failed(f"{states}\n{rows}")
@@ -58,16 +65,18 @@ def healthy(members):
 
 
 def make_leader(members, wanted):
-    if healthy(members)[0] is not wanted:
-        members[0].run(f"matriarchctl switchover --candidate {wanted.name} --force")
+    if (order := healthy(members))[0] is wanted:
+        return order
+    members[0].run(f"matriarchctl switchover --candidate {wanted.name} --force")
     return healthy(members)
 
 
 def trust(first, others):
     """Lets root of the first host log in to the others by SSH."""
-    first.run("mkdir -p ~/.ssh; ssh-keygen -q -N '' -f ~/.ssh/id_rsa; echo StrictHostKeyChecking no > ~/.ssh/config")
+    first.run("mkdir -p ~/.ssh; echo StrictHostKeyChecking no > ~/.ssh/config")
+    key = first.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/id_ed25519.pub")
     for host in others:
-        host.run("mkdir -p ~/.ssh; cat > ~/.ssh/authorized_keys; systemctl start ssh", first.read("~/.ssh/id_rsa.pub"))
+        host.run("mkdir -p ~/.ssh; cat > ~/.ssh/authorized_keys; systemctl start ssh", key)
 
 
 def start_service(members):
@@ -79,8 +88,8 @@ def start_service(members):
     return leader
 
 
-def new_cluster(machine, is_shown=False):
-    """Installing, steps 1 to 3. Returns the hosts in the order of their names. One part compares the outputs."""
+def installed_cluster(machine):
+    """Installing, steps 1 to 3, with their outputs. Returns the hosts in the order of their names."""
     first, *others = members = machine.boot(n1=1, n2=2, n3=3)
     trust(first, others)
     for host in members:
@@ -88,15 +97,27 @@ def new_cluster(machine, is_shown=False):
         play(host, install.block("pg_dropcluster"))
         if host is not first:
             play(first, install.block("| ssh"), fill={"10.0.0.2": host.address})
-        run = show if is_shown and host is first else play
+        run = show if host is first else play
         run(host, install.block("--members"), "was written")
         play(host, install.block("matriarch doctor"), "the configuration has no errors")
-    if is_shown:
-        show(first, install.block("matriarch doctor"), omit=MACHINE)
+    show(first, install.block("matriarch doctor"), omit=MACHINE)
     leader = start_service(members)
-    if is_shown:
-        show(leader, install.block("enable --now --no-block")[-1], repeat=True)
-    sql(leader, "create table orders as select generate_series(1, 1000) as id, now() as created")
+    show(leader, install.block("enable --now --no-block")[-1], repeat=True)
+    sql(leader, ORDERS)
+    return members
+
+
+def new_cluster(machine):
+    """The same cluster as `installed_cluster`, on hosts that never had a server of Debian, and without SSH."""
+    first, *others = members = machine.boot(n1=1, n2=2, n3=3)
+    play(first, install.block("--members"), "was written")
+    passwords = first.run("tar -c -C /etc/matriarch passwords | base64")
+    for host in others:
+        host.run("base64 -d | tar -x -C /etc/matriarch", passwords)
+        play(host, install.block("--members"), "was written")
+    for host in members:
+        host.run("systemctl enable --no-reload matriarch; systemctl start --no-block matriarch")
+    sql(healthy(members)[0], ORDERS)
     return members
 
 

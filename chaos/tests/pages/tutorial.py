@@ -11,7 +11,7 @@ def run(machine):
     (host,) = machine.boot(laptop=1)
     page = Page("tutorial.md")
     # The programs must work without the checkout.
-    host.run(f"useradd -m reader; mount -t tmpfs none {machine.clone}")
+    host.run(f"useradd -m reader; [ ! -e {machine.clone} ] || mount -t tmpfs none {machine.clone}")
 
     def typed(words, shows=""):
         return play(host, page.block(words), shows, user="reader")
