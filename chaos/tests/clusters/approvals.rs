@@ -1,10 +1,10 @@
 //! Deletion protection on real servers, and how two people switch it off with REST and
 //! matriarchctl.
-//! The tests share one cluster.
+
 use std::time::Duration;
 
 use matriarch_api::client::{ClientSettings, RestClient};
-use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use matriarch_config::Secret;
 use serde_json::{Value, json};
 
@@ -32,8 +32,6 @@ pub fn users() -> Value {
         "eve": user(EVE, "read", false),
     }}})
 }
-
-static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3).local(&users()));
 
 /// Sends a request as one of the users.
 pub async fn call(
@@ -104,15 +102,19 @@ async fn stays_protected(cluster: &Cluster, node: &ClusterNode) {
 }
 
 #[tokio::test]
-async fn only_two_people_together_switch_protection_off() {
-    let mut cluster = CLUSTER.lend().await.unwrap();
-    // The test ends with protection on, and only two people can switch it off. So no other test can
-    // use this cluster.
-    cluster.discard_after_test();
+async fn deletion_protection_needs_two_people() {
+    let spec = Spec::generated(2).local(&users()).own("its approvals last for an hour");
+    let cluster = Cluster::healthy(spec).await.unwrap();
+    only_two_people_together_switch_protection_off(&cluster).await;
+    the_clusters_records_are_protected_until_two_people_agree(&cluster).await;
+    a_damaged_file_of_requests_is_survived_and_told_once(&cluster).await;
+}
+
+async fn only_two_people_together_switch_protection_off(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
-    wait_protected(&cluster, node).await;
-    stays_protected(&cluster, node).await;
+    wait_protected(cluster, node).await;
+    stays_protected(cluster, node).await;
 
     // Users who may not ask.
     let unnamed = node.send("POST", "/approvals", &json!({"act": "unprotect", "reason": "x"})).await.unwrap();
@@ -142,8 +144,8 @@ async fn only_two_people_together_switch_protection_off() {
     let mut elsewhere = request.clone();
     elsewhere["object"] = json!("/somewhere/else (1:2)");
     refused(&agree(node, BOB, &elsewhere).await, 409, "given for another act");
-    refused(&agree(replicas[1], BOB, &request).await, 409, "given for another act");
-    stays_protected(&cluster, node).await;
+    refused(&agree(leader, BOB, &request).await, 409, "given for another act");
+    stays_protected(cluster, node).await;
 
     // A valid approval works, but only once.
     refused(&agree(node, BOB, &request).await, 200, "deletion protection is off here for 60 minutes");
@@ -154,7 +156,7 @@ async fn only_two_people_together_switch_protection_off() {
     cluster.wait_streaming(node, leader, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     // The approval was for the old directory. The new one is protected.
-    stays_protected(&cluster, node).await;
+    stays_protected(cluster, node).await;
     // The audit log contains all of this.
     let audit = cluster.matriarchctl_as(ALICE, &["audit", SCOPE, &node.name, "-f", "json"]).await.unwrap();
     let acts: Vec<Value> = serde_json::from_str(&audit.out).unwrap();
@@ -171,11 +173,9 @@ async fn only_two_people_together_switch_protection_off() {
 }
 
 /// The cluster's keys in the store are protected too, and so is the setting itself.
-#[tokio::test]
-async fn the_clusters_records_are_protected_until_two_people_agree() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn the_clusters_records_are_protected_until_two_people_agree(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
-    wait_protected(&cluster, leader).await;
+    wait_protected(cluster, leader).await;
     let off = json!({"matriarch": {"deletion_protection": null}});
     let kept = leader.send("PATCH", "/config", &off).await.unwrap();
     refused(&(kept.status, kept.body), 403, "two people to switch it off");
@@ -215,11 +215,9 @@ async fn the_clusters_records_are_protected_until_two_people_agree() {
 
 /// A damaged file of requests is ignored, moved aside and logged once. Checking passwords does not
 /// leak memory.
-#[tokio::test]
-async fn a_damaged_file_of_requests_is_survived_and_told_once() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn a_damaged_file_of_requests_is_survived_and_told_once(cluster: &Cluster) {
     let (_, replicas) = cluster.roles().await.unwrap();
-    let node = replicas[1];
+    let node = replicas[0];
     let request = waiting(node, ALICE, "unprotect").await;
     let file = node.data().with_file_name(format!(
         "{}.approvals",

@@ -4,391 +4,344 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::sql::SqlSession;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
-use serde_json::json;
+use matriarch_chaos::{Cluster, ClusterNode, until};
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
-use crate::common::sentences::wait_rewind;
+use crate::common::sentences::{RELOADED, wait_rewind};
 use crate::custom_methods::{as_operator, shared};
+use crate::data_dir_copies::{like_patroni_cached, shrink};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const WHY_OWN: &str = "archive_mode needs a restart, and the archive a known history";
 
-/// If a host dies while it archives a file, an incomplete file remains, and the usual commands
-/// never replace it. PostgreSQL reads its last file from the archive again during a promotion, and
-/// would fail on every standby.
 #[tokio::test]
-async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion() {
-    let cluster = Cluster::in_slot(
-        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
-    )
-    .await
-    .unwrap();
-    let archive = shared(&cluster, "archive");
-    let place = archive.display();
+async fn the_archive_gets_all_wal_whichever_member_leads() {
+    let spec = like_patroni_cached(2).dcs(&json!({"postgresql": {"parameters": {"wal_keep_size": "16MB"}}}));
+    let cluster = Cluster::in_slot(spec.own(WHY_OWN)).await.unwrap();
+    let archive = Archive::of(&cluster);
+    let (place, incoming) = (archive.dir.display(), shared(&cluster, "incoming"));
+    // It replaces no file, as the manual of Postgres advises. Like pgBackRest and WAL-G, it takes the name from `%p`.
+    let command = format!(
+        "test ! -e {place}/away && test ! -f {place}/%f && cp %p {0}/ && mv {0}/$(basename %p) {place}/",
+        incoming.display()
+    );
+    // At first the mode is in a file of the operator, not in the settings.
+    let base = shared(&cluster, "settings").join("base.conf");
+    std::fs::write(&base, "archive_mode = on\n").unwrap();
+    archive.start(&json!({"custom_conf": base, "parameters": {"archive_command": command}})).await;
+    a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already(&archive).await;
+    a_standby_keeps_the_wal_that_the_archive_lacks(&archive).await;
+    archive.reload(&json!({"archive_mode": "on", "min_wal_size": null, "max_wal_size": null})).await;
+    unarchived_wal_of_an_old_leader_reaches_the_archive(&archive).await;
+    unarchived_wal_of_a_lost_leader_reaches_the_archive(&archive).await;
+    a_torn_file_in_the_archive_does_not_prevent_a_promotion(&archive).await;
+}
+
+#[tokio::test]
+async fn no_member_follows_a_wrong_history_beside_an_archive() {
+    let spec = like_patroni_cached(3).dcs(&json!({"maximum_lag_on_failover": 1 << 30}));
+    let cluster = Cluster::in_slot(spec.own(WHY_OWN)).await.unwrap();
+    let archive = Archive::of(&cluster);
+    let place = archive.dir.display();
     let parameters = json!({
         "archive_mode": "on",
-        "archive_command": format!("test ! -f {place}/%f && cp %p {place}/%f"),
-        "restore_command": format!("cp {place}/%f %p"),
+        "archive_command": format!("test ! -e {place}/away && cp %p {place}/$$ && mv {place}/$$ {place}/%f"),
+        "restore_command": archive.restore_command(),
+        // A standby that writes a page also notes its position in the control file.
+        "bgwriter_lru_maxpages": "0",
     });
-    for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
-    }
-    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
-    n1.start().unwrap();
-    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    n2.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    n1.sql("create table kept (id int); insert into kept values (1)").await.unwrap();
-    let last = n1.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
-    let file = archive.join(&last);
-    let archived = until(TIMEOUT, "the archive", async || Ok(file.exists().then_some(())));
-    cluster.explain(archived.await).unwrap();
-    cluster.wait_answer(n2, "select count(*) from kept", "1", TIMEOUT).await.unwrap();
-    n1.kill();
-    std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(3 << 20).unwrap();
+    archive.start(&json!({"parameters": parameters})).await;
+    // This needs logs without an earlier rewind.
+    wal_that_a_failover_dropped_does_not_stay_on_a_standby(&archive).await;
+    a_standby_that_was_promoted_by_hand_does_not_replace_the_history_of_the_leader(&archive).await;
+    // The next leader cannot archive its history file.
+    let members = archive.begin_step().await;
+    archive.go_away();
+    a_rewound_standby_shows_no_row_of_a_lost_commit(&cluster, members).await;
+    a_rewound_server_does_not_archive_the_files_of_its_source(&cluster).await;
+    archive.come_back();
+    a_crashed_standby_with_wal_past_the_switch_is_rewound(&archive).await;
+}
 
-    let leads =
-        until(TIMEOUT, "n2 as the primary", async || Ok((n2.code("/primary").await == 200).then_some(())));
-    cluster.explain(leads.await).unwrap();
-    assert_eq!(n2.cell("select count(*) from kept").await.unwrap(), "1");
+/// The archive of a cluster. Its command fails while it has the file `away`.
+struct Archive<'a> {
+    cluster: &'a Cluster,
+    dir: PathBuf,
+}
+
+impl<'a> Archive<'a> {
+    fn of(cluster: &'a Cluster) -> Self {
+        Self { cluster, dir: shared(cluster, "archive") }
+    }
+
+    fn restore_command(&self) -> String {
+        format!("cp {}/%f %p", self.dir.display())
+    }
+
+    fn go_away(&self) {
+        std::fs::write(self.dir.join("away"), "").unwrap();
+    }
+
+    fn come_back(&self) {
+        std::fs::remove_file(self.dir.join("away")).unwrap();
+    }
+
+    /// Starts the members with this section `postgresql`.
+    async fn start(&self, postgresql: &Value) {
+        for node in &self.cluster.nodes {
+            node.edit(&json!({"postgresql": postgresql})).unwrap();
+        }
+        self.cluster.nodes[0].start().unwrap();
+        shrink(self.cluster.wait_leader(&[], TIMEOUT).await.unwrap()).await;
+        self.cluster.nodes[1..].iter().for_each(|node| node.start().unwrap());
+    }
+
+    /// Changes these parameters in the file of each member.
+    async fn reload(&self, parameters: &Value) {
+        for node in &self.cluster.nodes {
+            let reloads = || node.log().matches(RELOADED).count();
+            let before = reloads();
+            node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
+            node.signal(Signal::HUP);
+            let reloaded = until(TIMEOUT, "a reload", async || Ok((reloads() > before).then_some(())));
+            self.cluster.explain(reloaded.await).unwrap();
+        }
+    }
+
+    /// Gives the members a `restore_command` or takes it away, and waits for the server of the standby.
+    async fn set_readable(&self, standby: &ClusterNode, is_readable: bool) {
+        self.reload(&json!({"restore_command": is_readable.then(|| self.restore_command())})).await;
+        let sql = "select (current_setting('restore_command') <> '')::text";
+        self.cluster.wait_answer(standby, sql, &is_readable.to_string(), TIMEOUT).await.unwrap();
+    }
+
+    async fn wait_for(&self, names: &[String]) {
+        let has_all = async || Ok(names.iter().all(|name| self.dir.join(name).exists()).then_some(()));
+        self.cluster.explain(until(TIMEOUT, &format!("{names:?} in the archive"), has_all).await).unwrap();
+    }
+
+    /// Lets the leader end its segment, and waits until the archive has it.
+    async fn take_segment(&self, leader: &ClusterNode) -> String {
+        let segment = leader.cell("select pg_walfile_name(pg_create_restore_point('a'))").await.unwrap();
+        leader.sql("select pg_switch_wal()").await.unwrap();
+        self.wait_for(std::slice::from_ref(&segment)).await;
+        segment
+    }
+
+    /// Returns the `N` members, the leader first. They are healthy, no file waits for the leader's archiver, and all
+    /// have only the row 1 in `kept`.
+    async fn begin_step<const N: usize>(&self) -> [&'a ClusterNode; N] {
+        let leader = self.cluster.wait_healthy(TIMEOUT).await.unwrap();
+        let waiting = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'";
+        // After three failures, the archiver of Postgres waits for a minute or for the next segment.
+        if leader.cell(waiting).await.unwrap() != "0" {
+            self.take_segment(leader).await;
+        }
+        leader.sql("drop table if exists kept; create table kept as select 1 as id").await.unwrap();
+        let standbys = self.cluster.others(leader);
+        for standby in &standbys {
+            wait_replayed(self.cluster, standby, leader).await;
+        }
+        [vec![leader], standbys].concat().try_into().unwrap()
+    }
+}
+
+/// Waits until the standby has replayed what the leader has flushed so far.
+async fn wait_replayed(cluster: &Cluster, standby: &ClusterNode, leader: &ClusterNode) {
+    let written = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
+    let replayed = format!("select pg_last_wal_replay_lsn() >= '{written}'");
+    cluster.wait_answer(standby, &replayed, "t", TIMEOUT).await.unwrap();
+}
+
+/// Writes a row into each of some segments, and returns their names.
+async fn write_segments(leader: &ClusterNode, count: usize) -> Vec<String> {
+    let mut names = Vec::new();
+    for _ in 0..count {
+        leader.sql("insert into kept values (1)").await.unwrap();
+        names.push(leader.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
+    }
+    names
+}
+
+async fn switch_over(cluster: &Cluster, old: &ClusterNode, new: &ClusterNode) {
+    cluster.switch_over(old, &json!({"leader": old.name, "candidate": new.name})).await.unwrap();
+}
+
+/// The name of the history file of the leader's timeline.
+async fn history_file(leader: &ClusterNode) -> String {
+    format!("{:08X}.history", leader.timeline().await.unwrap())
 }
 
 /// A new copy has the last WAL segment of its base backup, which the old primary has archived. Postgres
 /// would send it again after a promotion, and the command from its manual would refuse it for ever.
-#[tokio::test]
-async fn a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already() {
-    let cluster = Cluster::in_slot(
-        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
-    )
-    .await
-    .unwrap();
-    let archive = shared(&cluster, "archive");
-    let place = archive.display();
-    let parameters =
-        json!({"archive_mode": "on", "archive_command": format!("test ! -f {place}/%f && cp %p {place}/%f")});
-    for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
-    }
-    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
-    let archives_the_next_segment = async |leader: &ClusterNode| {
-        let segment = leader.cell("select pg_walfile_name(pg_create_restore_point('a'))").await.unwrap();
-        leader.sql("select pg_switch_wal()").await.unwrap();
-        let archived =
-            until(TIMEOUT, "the archive", async || Ok(archive.join(&segment).exists().then_some(())));
-        cluster.explain(archived.await).unwrap();
-    };
-    n1.start().unwrap();
-    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "16MB"}}})).await.unwrap();
-    n2.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    archives_the_next_segment(n1).await;
-    cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
+async fn a_promoted_copy_does_not_stop_at_a_segment_that_is_archived_already(archive: &Archive<'_>) {
+    let (cluster, [old, new]) = (archive.cluster, archive.begin_step().await);
+    archive.take_segment(old).await;
+    switch_over(cluster, old, new).await;
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     // A checkpoint looks for such a segment when it removes old WAL.
     for _ in 0..3 {
-        n2.checkpoint().await.unwrap();
-        archives_the_next_segment(n2).await;
+        new.checkpoint().await.unwrap();
+        archive.take_segment(new).await;
     }
-    assert_eq!(n2.cell("select failed_count from pg_stat_archiver").await.unwrap(), "0");
+    assert_eq!(new.cell("select failed_count from pg_stat_archiver").await.unwrap(), "0");
+}
+
+/// The archive is away until the old leader, now a standby, would have removed the WAL that the
+/// archive lacks. It keeps this WAL, archives it later, and then keeps only what is configured.
+async fn a_standby_keeps_the_wal_that_the_archive_lacks(archive: &Archive<'_>) {
+    let (cluster, [old, new]) = (archive.cluster, archive.begin_step().await);
+    archive.reload(&json!({"min_wal_size": "32MB", "max_wal_size": "32MB"})).await;
+    cluster.wait_answer(old, "show max_wal_size", "32MB", TIMEOUT).await.unwrap();
+    archive.go_away();
+    let missing = write_segments(old, 2).await;
+    switch_over(cluster, old, new).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+
+    // Each checkpoint of the primary allows a restart point, which removes old WAL of the standby.
+    write_segments(new, 8).await;
+    new.checkpoint().await.unwrap();
+    wait_replayed(cluster, old, new).await;
+    old.checkpoint().await.unwrap();
+    let wal = old.data().join("pg_wal");
+    assert!(missing.iter().all(|name| wal.join(name).exists()), "{missing:?}\n{}", cluster.report());
+
+    archive.come_back();
+    archive.wait_for(&missing).await;
+    cluster.wait_answer(old, "show wal_keep_size", "16MB", TIMEOUT).await.unwrap();
+    old.checkpoint().await.unwrap();
 }
 
 /// WAL that the old leader had not archived before a switchover is archived later. This works even
 /// if the command refuses to replace an existing file. A query that blocks replay does not block
 /// the promotion.
-#[tokio::test]
-async fn unarchived_wal_of_an_old_leader_reaches_the_archive() {
-    let cluster = Cluster::in_slot(
-        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
-    )
-    .await
-    .unwrap();
-    let archive = shared(&cluster, "archive");
-    let (place, away) = (archive.display(), archive.join("away"));
-    let parameters = json!({
-        "archive_mode": "on",
-        "archive_command": format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/%f"),
-        "restore_command": format!("cp {place}/%f %p"),
-        "max_standby_streaming_delay": "-1",
-    });
-    for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
-    }
-    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
-    n1.start().unwrap();
-    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    n2.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    std::fs::write(&away, "").unwrap();
-    n1.sql("create table kept (id int)").await.unwrap();
-    let mut missing = Vec::new();
-    for _ in 0..2 {
-        n1.sql("insert into kept values (1)").await.unwrap();
-        missing.push(n1.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
-    }
-    cluster.wait_answer(n2, "select count(*) from kept", "2", TIMEOUT).await.unwrap();
+async fn unarchived_wal_of_an_old_leader_reaches_the_archive(archive: &Archive<'_>) {
+    let (cluster, [old, new]) = (archive.cluster, archive.begin_step().await);
+    archive.set_readable(new, true).await;
+    archive.reload(&json!({"max_standby_streaming_delay": "-1"})).await;
+    cluster.wait_answer(new, "show max_standby_streaming_delay", "-1", TIMEOUT).await.unwrap();
+    archive.go_away();
+    let missing = write_segments(old, 2).await;
+    cluster.wait_answer(new, "select count(*) from kept", "3", TIMEOUT).await.unwrap();
 
     let switchover = async {
-        let reads = "select count(*) from pg_stat_activity where query = 'select pg_sleep(600) from kept'";
-        cluster.wait_answer(n2, reads, "1", TIMEOUT).await.unwrap();
-        n1.sql("truncate kept").await.unwrap();
-        cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await
+        let reads = "select count(*) from pg_stat_activity \
+                     where query = 'select pg_sleep(600) from kept' and wait_event = 'PgSleep'";
+        cluster.wait_answer(new, reads, "1", TIMEOUT).await.unwrap();
+        old.sql("truncate kept").await.unwrap();
+        switch_over(cluster, old, new).await;
     };
-    let (read, switched) = tokio::join!(n2.sql("select pg_sleep(600) from kept"), switchover);
-    switched.unwrap();
+    let (read, ()) = tokio::join!(new.sql("select pg_sleep(600) from kept"), switchover);
     assert!(read.is_err(), "the query was ended");
-    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 
-    let wal = n1.data().join("pg_wal");
+    let wal = old.data().join("pg_wal");
     let (first, status) = (wal.join(&missing[0]), wal.join("archive_status"));
-    as_operator(&format!("cp {} {place}", first.display())).await;
-    std::fs::remove_file(&away).unwrap();
-    let archived = until(TIMEOUT, "the archive", async || {
-        let done =
-            |name: &String| archive.join(name).exists() && !status.join(format!("{name}.ready")).exists();
-        Ok(missing.iter().all(done).then_some(()))
-    });
-    cluster.explain(archived.await).unwrap();
+    as_operator(&format!("cp {} {}", first.display(), archive.dir.display())).await;
+    archive.come_back();
+    archive.wait_for(&missing).await;
+    let none_waits =
+        async || Ok(missing.iter().all(|name| !status.join(format!("{name}.ready")).exists()).then_some(()));
+    cluster.explain(until(TIMEOUT, "the marks of the archived files", none_waits).await).unwrap();
 }
 
-/// The host of the leader is lost while the archive is away. The new leader archives what it has streamed.
-#[tokio::test]
-async fn unarchived_wal_of_a_lost_leader_reaches_the_archive() {
-    let cluster = Cluster::in_slot(
-        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
-    )
-    .await
-    .unwrap();
-    let archive = shared(&cluster, "archive");
-    let (place, away) = (archive.display(), archive.join("away"));
-    // Like pgBackRest and WAL-G, this command takes the name of the file from `%p`.
-    let command = format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/");
-    for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}}))
-            .unwrap();
-        node.start().unwrap();
-    }
-    let old = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let new = cluster.others(old)[0];
+/// The host of the leader is lost while the archive is away. The new leader archives what it has streamed, and needs
+/// no `restore_command` for that.
+async fn unarchived_wal_of_a_lost_leader_reaches_the_archive(archive: &Archive<'_>) {
+    let (cluster, [old, new]) = (archive.cluster, archive.begin_step().await);
+    archive.set_readable(new, false).await;
     cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "256MB"}}})).await.unwrap();
     cluster.wait_answer(new, "show wal_keep_size", "256MB", TIMEOUT).await.unwrap();
-    std::fs::write(&away, "").unwrap();
-    old.sql("create table kept (id int)").await.unwrap();
-    let mut missing = Vec::new();
-    for _ in 0..2 {
-        missing.push(old.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
-        old.sql("insert into kept values (1)").await.unwrap();
-    }
-    cluster.wait_answer(new, "select count(*) from kept", "2", TIMEOUT).await.unwrap();
+    archive.go_away();
+    let missing = write_segments(old, 2).await;
+    old.sql("insert into kept values (1)").await.unwrap();
+    cluster.wait_answer(new, "select count(*) from kept", "4", TIMEOUT).await.unwrap();
     old.kill();
     cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
-    std::fs::remove_file(&away).unwrap();
-    // After three failures, the archiver of Postgres waits for a minute or for the next segment.
-    new.sql("select pg_switch_wal()").await.unwrap();
-    let archived = until(TIMEOUT, "the archive", async || {
-        Ok(missing.iter().all(|name| archive.join(name).exists()).then_some(()))
-    });
-    cluster.explain(archived.await).unwrap();
+    archive.come_back();
+    // This wakes the archiver.
+    archive.take_segment(new).await;
+    archive.wait_for(&missing).await;
+    old.start().unwrap();
 }
 
-/// Starts three nodes with an archive, which fails while its file `away` exists. All have the row 1 in `kept`.
-async fn three_nodes_with_archive() -> (Cluster, PathBuf) {
-    let spec = Spec::like_patroni(3).dcs(&json!({"maximum_lag_on_failover": 1 << 30}));
-    let cluster = Cluster::in_slot(spec.own("archive_mode needs a restart, and the archive a known history"))
-        .await
-        .unwrap();
-    let archive = shared(&cluster, "archive");
-    let place = archive.display();
-    let parameters = json!({
-        "archive_mode": "on",
-        "archive_command": format!("test ! -e {place}/away && cp %p {place}/$$ && mv {place}/$$ {place}/%f"),
-        "restore_command": format!("cp {place}/%f %p"),
-        // A standby that writes a page also notes its position in the control file.
-        "bgwriter_lru_maxpages": "0",
-    });
-    for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"parameters": parameters}})).unwrap();
-        node.start().unwrap();
-    }
-    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    leader.sql("create table kept as select 1 as id").await.unwrap();
-    for standby in cluster.others(leader) {
-        cluster.wait_answer(standby, "select id from kept", "1", TIMEOUT).await.unwrap();
-    }
-    (cluster, archive)
+/// If a host dies while it archives a file, an incomplete file remains, and the usual commands
+/// never replace it. PostgreSQL reads its last file from the archive again during a promotion, and
+/// would fail on every standby.
+async fn a_torn_file_in_the_archive_does_not_prevent_a_promotion(archive: &Archive<'_>) {
+    let (cluster, [old, new]) = (archive.cluster, archive.begin_step().await);
+    archive.set_readable(new, true).await;
+    let last = archive.take_segment(old).await;
+    wait_replayed(cluster, new, old).await;
+    old.kill();
+    std::fs::OpenOptions::new().write(true).open(archive.dir.join(last)).unwrap().set_len(3 << 20).unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    assert_eq!(new.cell("select count(*) from kept").await.unwrap(), "1");
 }
 
 /// A person promotes a standby, and a switchover then begins another timeline with the same ID.
-#[tokio::test]
-async fn a_standby_that_was_promoted_by_hand_does_not_replace_the_history_of_the_leader() {
-    let (cluster, archive) = three_nodes_with_archive().await;
-    let (old, standbys) = cluster.roles().await.unwrap();
-    let [new, promoted] = standbys[..] else { panic!("three nodes") };
-    let (away, history) = (archive.join("away"), "00000002.history");
-    std::fs::write(&away, "").unwrap();
+async fn a_standby_that_was_promoted_by_hand_does_not_replace_the_history_of_the_leader(
+    archive: &Archive<'_>,
+) {
+    let (cluster, [old, new, promoted]) = (archive.cluster, archive.begin_step().await);
+    archive.go_away();
     promoted.kill_coordinator();
     promoted.sql("select pg_promote()").await.unwrap();
     promoted.kill();
-    cluster.switch_over(old, &json!({"leader": old.name, "candidate": new.name})).await.unwrap();
+    switch_over(cluster, old, new).await;
     cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
-    std::fs::remove_file(&away).unwrap();
-    new.sql("select pg_create_restore_point('a'), pg_switch_wal()").await.unwrap();
-    let archived =
-        until(TIMEOUT, "the archive", async || Ok(std::fs::read_to_string(archive.join(history)).ok()));
-    let of_leader = cluster.explain(archived.await).unwrap();
-    assert_ne!(std::fs::read_to_string(promoted.data().join("pg_wal").join(history)).unwrap(), of_leader);
+    archive.come_back();
+    archive.take_segment(new).await;
+    let history = history_file(new).await;
+    let archived = || std::fs::read_to_string(archive.dir.join(&history)).unwrap();
+    archive.wait_for(std::slice::from_ref(&history)).await;
+    let of_leader = archived();
+    assert_ne!(std::fs::read_to_string(promoted.data().join("pg_wal").join(&history)).unwrap(), of_leader);
 
     promoted.start().unwrap();
     cluster.wait_log(promoted, "a timeline with the same ID", TIMEOUT).await.unwrap();
     promoted.reinitialize(&json!({})).await.unwrap();
     cluster.wait_streaming(promoted, new, TIMEOUT).await.unwrap();
-    assert_eq!(std::fs::read_to_string(archive.join(history)).unwrap(), of_leader);
-}
-
-/// A standby that was ahead of the new leader comes back after a crash. Its control file does not show that,
-/// and the archive has the new timeline.
-#[tokio::test]
-async fn a_crashed_standby_with_wal_past_the_switch_is_rewound() {
-    let (cluster, archive) = three_nodes_with_archive().await;
-    let (old, standbys) = cluster.roles().await.unwrap();
-    let [new, ahead] = standbys[..] else { panic!("three nodes") };
-    new.kill();
-    old.sql("update kept set id = 2").await.unwrap();
-    cluster.wait_answer(ahead, "select id from kept", "2", TIMEOUT).await.unwrap();
-    ahead.kill();
-    old.kill();
-    new.start().unwrap();
-    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
-    let history = archive.join("00000002.history");
-    until(TIMEOUT, "the new timeline in the archive", async || Ok(history.exists().then_some(())))
-        .await
-        .unwrap();
-    new.sql("insert into kept select generate_series(3, 1000)").await.unwrap();
-    ahead.start().unwrap();
-    cluster.wait_answer(ahead, "select min(id), max(id) from kept", "1,1000", TIMEOUT).await.unwrap();
+    assert_eq!(archived(), of_leader);
 }
 
 /// The old leader does not archive WAL that the failover has dropped. If another program does, a standby
 /// replays it. The daemon notices this and rewinds that standby.
-#[tokio::test]
-async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby() {
-    let (cluster, archive) = three_nodes_with_archive().await;
-    let (old, standbys) = cluster.roles().await.unwrap();
-    let [new, third] = standbys[..] else { panic!("three nodes") };
-    let away = archive.join("away");
+async fn wal_that_a_failover_dropped_does_not_stay_on_a_standby(archive: &Archive<'_>) {
+    let (cluster, [old, new, third]) = (archive.cluster, archive.begin_step().await);
     third.kill();
     new.kill();
-    std::fs::write(&away, "").unwrap();
+    archive.go_away();
     old.sql("update kept set id = 2").await.unwrap();
     let name = old.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap();
     old.kill();
     let dropped = std::fs::read(old.data().join("pg_wal").join(&name)).unwrap();
     new.start().unwrap();
     cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
-    std::fs::remove_file(&away).unwrap();
+    archive.come_back();
     old.start().unwrap();
     cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
-    assert!(!archive.join(&name).exists());
+    let file = archive.dir.join(&name);
+    assert!(!file.exists());
 
-    std::fs::write(archive.join(&name), dropped).unwrap();
+    std::fs::write(&file, dropped).unwrap();
     third.start().unwrap();
-    wait_rewind(&cluster, third, TIMEOUT).await.unwrap();
+    wait_rewind(cluster, third, TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     cluster.wait_answer(third, "select id from kept", "1", TIMEOUT).await.unwrap();
+    std::fs::remove_file(file).unwrap();
 }
 
-/// The archive is away until the old leader, now a standby, would have removed the WAL that the
-/// archive lacks. It keeps this WAL, archives it later, and then keeps only what is configured.
-#[tokio::test]
-async fn a_standby_keeps_the_wal_that_the_archive_lacks() {
-    let cluster = Cluster::in_slot(
-        Spec::like_patroni(2).own("archive_mode needs a restart, and the archive a known history"),
-    )
-    .await
-    .unwrap();
-    let archive = shared(&cluster, "archive");
-    let (place, away) = (archive.display(), archive.join("away"));
-    let parameters = json!({
-        "archive_command": format!("test ! -e {place}/away && test ! -f {place}/%f && cp %p {place}/%f"),
-        "wal_keep_size": "16MB", "min_wal_size": "32MB", "max_wal_size": "32MB",
-    });
-    // The mode is in a file of the operator, not in the settings.
-    let base = shared(&cluster, "settings").join("base.conf");
-    std::fs::write(&base, "archive_mode = on\n").unwrap();
-    for node in &cluster.nodes {
-        node.edit(&json!({"postgresql": {"custom_conf": base, "parameters": parameters}})).unwrap();
-    }
-    let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
-    n1.start().unwrap();
-    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    cluster.patch_config(&json!({"postgresql": {"parameters": {"wal_keep_size": "16MB"}}})).await.unwrap();
-    n2.start().unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    std::fs::write(&away, "").unwrap();
-    n1.sql("create table kept (id int)").await.unwrap();
-    let mut missing = Vec::new();
-    for _ in 0..2 {
-        n1.sql("insert into kept values (1)").await.unwrap();
-        missing.push(n1.cell("select pg_walfile_name(pg_switch_wal())").await.unwrap());
-    }
-    cluster.switch_over(n1, &json!({"leader": "n1", "candidate": "n2"})).await.unwrap();
-    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
-
-    // Each checkpoint of the primary allows a restart point, which removes old WAL of the standby.
-    for _ in 0..8 {
-        n2.sql("insert into kept values (1)").await.unwrap();
-        n2.sql("select pg_switch_wal()").await.unwrap();
-    }
-    n2.checkpoint().await.unwrap();
-    let written = n2.cell("select pg_current_wal_flush_lsn()").await.unwrap();
-    let replayed = format!("select pg_last_wal_replay_lsn() >= '{written}'");
-    cluster.wait_answer(n1, &replayed, "t", TIMEOUT).await.unwrap();
-    n1.checkpoint().await.unwrap();
-    let wal = n1.data().join("pg_wal");
-    assert!(missing.iter().all(|name| wal.join(name).exists()), "{missing:?}\n{}", cluster.report());
-
-    std::fs::remove_file(&away).unwrap();
-    let archived = until(TIMEOUT, "the archive", async || {
-        Ok(missing.iter().all(|name| archive.join(name).exists()).then_some(()))
-    });
-    cluster.explain(archived.await).unwrap();
-    cluster.wait_answer(n1, "show wal_keep_size", "16MB", TIMEOUT).await.unwrap();
-    n1.checkpoint().await.unwrap();
-}
-
-/// `pg_rewind` also copies the marks of the files that the new leader has not archived yet.
-#[tokio::test]
-async fn a_rewound_server_does_not_archive_the_files_of_its_source() {
-    let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "false"}}});
-    let cluster = Cluster::healthy(
-        Spec::like_patroni(2)
-            .dcs(&settings)
-            .own("archive_mode needs a restart, and the archive a known history"),
-    )
-    .await
-    .unwrap();
-    let (old, standbys) = cluster.roles().await.unwrap();
-    let new = standbys[0];
-    new.kill();
-    old.sql("create table lost ()").await.unwrap();
-    old.kill();
-    new.start().unwrap();
-    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
-    old.start().unwrap();
-    wait_rewind(&cluster, old, TIMEOUT).await.unwrap();
-    cluster.wait_streaming(old, new, TIMEOUT).await.unwrap();
-    let waits =
-        |node: &ClusterNode| node.data().join("pg_wal/archive_status/00000002.history.ready").exists();
-    assert_eq!((waits(new), waits(old)), (true, false));
-}
-
-#[tokio::test]
-async fn a_rewound_standby_shows_no_row_of_a_lost_commit() {
-    let (cluster, _) = three_nodes_with_archive().await;
-    let (old, standbys) = cluster.roles().await.unwrap();
-    let [new, ahead] = standbys[..] else { panic!("three nodes") };
+async fn a_rewound_standby_shows_no_row_of_a_lost_commit(
+    cluster: &Cluster,
+    [old, new, ahead]: [&ClusterNode; 3],
+) {
     let has = async |node: &ClusterNode, id: &str| {
         cluster.wait_answer(node, "select id from kept", id, TIMEOUT).await.unwrap();
     };
+    let clearings = || ahead.log().matches("cleared the hint bits").count();
+    let before = clearings();
     old.sql("create table credit (id int); create table scratch ()").await.unwrap();
     let open = SqlSession::open(old.postgres, TIMEOUT).await.unwrap();
     open.rows("begin; insert into credit values (1)", TIMEOUT).await.unwrap();
@@ -413,5 +366,33 @@ async fn a_rewound_standby_shows_no_row_of_a_lost_commit() {
     ahead.start().unwrap();
     has(ahead, "4").await;
     assert_eq!(ahead.cell("select count(*) from credit").await.unwrap(), "0");
-    cluster.wait_log(ahead, "cleared the hint bits", TIMEOUT).await.unwrap();
+    let cleared = until(TIMEOUT, "the cleared hint bits", async || Ok((clearings() > before).then_some(())));
+    cluster.explain(cleared.await).unwrap();
+}
+
+/// `pg_rewind` also copies the marks of the files that the new leader has not archived yet. Both standbys have just
+/// come back from another history, while the archive was away.
+async fn a_rewound_server_does_not_archive_the_files_of_its_source(cluster: &Cluster) {
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let mark = format!("pg_wal/archive_status/{}.ready", history_file(leader).await);
+    for node in &cluster.nodes {
+        assert_eq!(node.data().join(&mark).exists(), node.name == leader.name, "{}", node.name);
+    }
+}
+
+/// A standby that was ahead of the new leader comes back after a crash. Its control file does not show that,
+/// and the archive has the new timeline.
+async fn a_crashed_standby_with_wal_past_the_switch_is_rewound(archive: &Archive<'_>) {
+    let (cluster, [old, new, ahead]) = (archive.cluster, archive.begin_step().await);
+    new.kill();
+    old.sql("update kept set id = 2").await.unwrap();
+    cluster.wait_answer(ahead, "select id from kept", "2", TIMEOUT).await.unwrap();
+    ahead.kill();
+    old.kill();
+    new.start().unwrap();
+    cluster.wait_leader(&[&old.name], TIMEOUT).await.unwrap();
+    archive.wait_for(&[history_file(new).await]).await;
+    new.sql("insert into kept select generate_series(3, 1000)").await.unwrap();
+    ahead.start().unwrap();
+    cluster.wait_answer(ahead, "select min(id), max(id) from kept", "1,1000", TIMEOUT).await.unwrap();
 }

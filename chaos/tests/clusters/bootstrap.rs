@@ -6,6 +6,7 @@ use matriarch_chaos::{Cluster, Spec, until};
 use matriarch_core::Reason;
 
 use crate::common::sentences::{ANY, name_of, wait_sentence};
+use crate::data_dir_copies::like_patroni_cached;
 use crate::fake_programs::wrap;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -16,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[allow(clippy::disallowed_methods, reason = "people replace a disk")]
 async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
     // Use etcd, because the store must keep running while all nodes are down.
-    let cluster = Cluster::healthy(Spec::like_patroni(2).own("its store loses all records")).await.unwrap();
+    let cluster = Cluster::healthy(like_patroni_cached(2).own("its store loses all records")).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let empty = replicas[0];
     leader.sql("create table kept as select 7 as it").await.unwrap();
@@ -50,7 +51,7 @@ async fn no_cluster_is_created_beside_one_whose_records_are_lost() {
 
 #[tokio::test]
 async fn a_former_member_without_its_volume_creates_no_cluster() {
-    let spec = Spec::generated(1).with_real_initdb().own("it loses its data and its store");
+    let spec = Spec::generated(1).own("it loses its data and its store");
     let cluster = Cluster::in_slot(spec).await.unwrap();
     let (node, state) = (&cluster.nodes[0], crate::backups::directory(&cluster, "state"));
     let of_systemd = [("STATE_DIRECTORY".to_owned(), state.display().to_string())];

@@ -3,22 +3,33 @@
 
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::THREE;
-use crate::common::sentences::recloning_from;
+use crate::common::sentences::{DATA_REPLACED, RELOADED, recloning_from};
 use crate::custom_methods;
 use crate::quarantine::{ALICE, SCOPE, last, reinitialize, users};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// [`Spec::like_patroni`] with the cached `initdb`, for tests whose subject comes after it.
+pub fn like_patroni_cached(count: usize) -> Spec {
+    Spec { cached_initdb: true, ..Spec::like_patroni(count) }
+}
+
+/// Drops one of the three databases. Each copy and each scan then has a third less to read.
+pub async fn shrink(leader: &ClusterNode) {
+    leader.sql("alter database template0 is_template false").await.unwrap();
+    leader.sql("drop database template0").await.unwrap();
+}
+
 /// A backup counts as a copy of older data after a server that was restored from it streams. Then the
 /// node frees an old entry that lacked a copy.
 #[tokio::test]
 async fn a_backup_counts_as_a_copy_after_a_restore_test() {
-    let spec = Spec::like_patroni(2).local(&users()).dcs(&json!({"matriarch": {"min_copies": 3}}));
+    let spec = like_patroni_cached(2).local(&users()).dcs(&json!({"matriarch": {"min_copies": 3}}));
     let cluster = Cluster::in_slot(spec.own("its standby is made from a backup")).await.unwrap();
     let [n1, n2] = &cluster.nodes[..] else { panic!("two nodes") };
     let backup = custom_methods::shared(&cluster, "backup").join("base");
@@ -36,6 +47,7 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
     let whole = async {
         n1.start()?;
         until(TIMEOUT, "the primary", async || Ok((n1.code("/primary").await == 200).then_some(()))).await?;
+        shrink(n1).await;
         custom_methods::as_operator(&make).await;
         n2.start()?;
         cluster.wait_healthy(TIMEOUT).await?;
@@ -72,15 +84,10 @@ async fn a_backup_counts_as_a_copy_after_a_restore_test() {
 }
 
 /// The log, REST and `matriarchctl list` show the speed of a copy and the remaining time.
-#[tokio::test]
-async fn a_clone_reports_its_progress() {
-    let slow = json!({"postgresql": {"basebackup": [{"max-rate": "2M"}]}});
-    let cluster =
-        Cluster::healthy(Spec::generated(2).local(&slow).own("it needs a small database, and a slow clone"))
-            .await
-            .unwrap();
-    let (_, replicas) = cluster.roles().await.unwrap();
-    let replica = replicas[0];
+async fn a_clone_reports_its_progress(cluster: &Cluster, replica: &ClusterNode) {
+    replica.edit(&json!({"postgresql": {"basebackup": [{"max-rate": "2M"}]}})).unwrap();
+    replica.signal(Signal::HUP);
+    cluster.wait_log(replica, RELOADED, TIMEOUT).await.unwrap();
     replica.reinitialize(&json!({})).await.unwrap();
     let is_told = |text: &str| text.contains(" MB/s, ") && text.contains(" s left");
     let told = until(TIMEOUT, "the rate of the copy", async || {
@@ -91,6 +98,7 @@ async fn a_clone_reports_its_progress() {
     let listed = cluster.matriarchctl(&["list"]).await.unwrap();
     let row = listed.out.lines().find(|line| line.contains(&format!("| {} ", replica.name)));
     assert!(listed.out.contains("| Copying ") && row.is_some_and(is_told), "{listed:?}");
+    cluster.wait_log(replica, DATA_REPLACED, 2 * TIMEOUT).await.unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert!(replica.log().lines().any(is_told), "{}", replica.log());
     assert!(replica.get("/patroni").await.unwrap().json()["patroni"]["copying"].is_null());
@@ -109,7 +117,8 @@ async fn a_replica_with_clonefrom_is_the_source_of_a_clone() {
         Ok(copy.get("/cluster").await?.body.contains("clonefrom").then_some(()))
     });
     cluster.explain(offered.await).unwrap();
-    reinitialize(&cluster, copy, leader).await;
+    a_clone_reports_its_progress(&cluster, copy).await;
+    cluster.wait_streaming(copy, leader, TIMEOUT).await.unwrap();
     let told = recloning_from(source);
     assert!(copy.log().contains(&told), "{}", cluster.report());
 }

@@ -10,6 +10,7 @@ use matriarch_core::Reason;
 use serde_json::{Value, json};
 
 use crate::common::sentences::{ANY, has_sentence};
+use crate::data_dir_copies::shrink;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ALARM: &str = "something deletes this data directory";
@@ -121,8 +122,9 @@ async fn without_synchronous_mode(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn pulled(cluster: &Cluster) -> anyhow::Result<()> {
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(15)).await?;
-    until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 50).then_some(()))).await?;
+    shrink(cluster.roles().await?.0).await;
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(60)).await?;
+    until(TIMEOUT, "acknowledged rows", async || Ok((workload.acked() > 10).then_some(()))).await?;
     one_file(cluster, backed(cluster).await?).await?;
     everything(cluster, backed(cluster).await?).await?;
     let verdict = workload.verdict(cluster.roles().await?.0.postgres).await?;

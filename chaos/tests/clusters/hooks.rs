@@ -6,9 +6,13 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, until};
 use rustix::process::Signal;
 use serde_json::json;
+
+use crate::common::sentences::RELOADED;
+use crate::data_dir_copies::like_patroni_cached;
+use crate::{LIKE_PATRONI, ONE};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,8 +49,9 @@ async fn wait_noted(cluster: &Cluster, node: &ClusterNode, lines: &[&str]) {
 /// server stops (P216). They do not see the daemon's variables (P118).
 #[tokio::test]
 async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
-    let cluster =
-        Cluster::in_slot(Spec::like_patroni(2).own("its members have hooks from their start")).await.unwrap();
+    let cluster = Cluster::in_slot(like_patroni_cached(2).own("its members have hooks from their start"))
+        .await
+        .unwrap();
     let scope = cluster.key("").split('/').nth(2).unwrap().to_owned();
     for node in &cluster.nodes {
         let callback = script(node, "callback", "");
@@ -107,42 +112,52 @@ async fn callbacks_hear_of_every_start_stop_and_change_of_role() {
 /// takes it (P215).
 #[tokio::test]
 async fn a_failing_pre_promote_leaves_the_lead_to_another() {
-    let cluster =
-        Cluster::in_slot(Spec::like_patroni(3).own("its members have hooks from their start")).await.unwrap();
-    let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-    let refuses = script(n2, "pre_promote", "echo the old disk is not fenced >&2\nexit 1");
-    n2.edit(&json!({"postgresql": {"pre_promote": refuses}, "tags": {"failover_priority": 2}})).unwrap();
-    let pre_promote = script(n3, "pre_promote", "");
-    let tags = json!({"nofailover": true});
-    n3.edit(&json!({"postgresql": {"pre_promote": pre_promote}, "tags": tags})).unwrap();
-    n1.start().unwrap();
-    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    n2.start().unwrap();
-    n3.start().unwrap();
-    assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, "n1");
-    n1.kill();
-    // A preferred node may be too busy to take the leader key first. So n3 may lead only after n2
+    let cluster = LIKE_PATRONI.lend().await.unwrap().without_clients("both standbys must have the same WAL");
+    let (leader, standbys) = cluster.roles().await.unwrap();
+    let [preferred, other] = standbys[..] else { panic!("two standbys") };
+    let refuses = script(preferred, "pre_promote", "echo the old disk is not fenced >&2\nexit 1");
+    preferred
+        .edit(&json!({"postgresql": {"pre_promote": refuses}, "tags": {"failover_priority": 2}}))
+        .unwrap();
+    let pre_promote = script(other, "pre_promote", "");
+    other.edit(&json!({"postgresql": {"pre_promote": pre_promote}, "tags": {"nofailover": true}})).unwrap();
+    for node in standbys {
+        node.signal(Signal::HUP);
+        cluster.wait_log(node, RELOADED, TIMEOUT).await.unwrap();
+    }
+    let tagged = until(TIMEOUT, "the tags in the store", async || {
+        let members = leader.get("/cluster").await?.body;
+        Ok((members.contains("failover_priority") && members.contains("nofailover")).then_some(()))
+    });
+    cluster.explain(tagged.await).unwrap();
+    leader.kill();
+    // A preferred node may be too busy to take the leader key first. So the other one may lead only after it
     // has tried.
-    let asked = until(TIMEOUT, "the preferred node", async || Ok((!noted(n2).is_empty()).then_some(())));
+    let asked =
+        until(TIMEOUT, "the preferred node", async || Ok((!noted(preferred).is_empty()).then_some(())));
     cluster.explain(asked.await).unwrap();
-    n3.edit(&json!({"tags": {"nofailover": null}})).unwrap();
-    n3.signal(Signal::HUP);
-    let leads =
-        until(TIMEOUT, "n3 as the primary", async || Ok((n3.code("/primary").await == 200).then_some(())));
+    other.edit(&json!({"tags": {"nofailover": null}})).unwrap();
+    other.signal(Signal::HUP);
+    let leads = until(TIMEOUT, "the other one as the primary", async || {
+        Ok((other.code("/primary").await == 200).then_some(()))
+    });
     cluster.explain(leads.await).unwrap();
-    assert_eq!(noted(n3), ["pre_promote  [0]"]);
-    cluster.wait_log(n2, "not promoted: postgresql.pre_promote did not succeed", TIMEOUT).await.unwrap();
-    cluster.wait_log(n2, "the old disk is not fenced", TIMEOUT).await.unwrap();
-    cluster.wait_streaming(n2, n3, TIMEOUT).await.unwrap();
+    assert_eq!(noted(other), ["pre_promote  [0]"]);
+    cluster
+        .wait_log(preferred, "not promoted: postgresql.pre_promote did not succeed", TIMEOUT)
+        .await
+        .unwrap();
+    cluster.wait_log(preferred, "the old disk is not fenced", TIMEOUT).await.unwrap();
+    cluster.wait_streaming(preferred, other, TIMEOUT).await.unwrap();
 }
 
 /// A service of `Type=notify` tells systemd when it is ready, reloads its file, and stops (P160).
 #[tokio::test]
 async fn systemd_is_told_of_the_start_a_reload_and_the_end() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(1).own("its members have hooks from their start")).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = &cluster.nodes[0];
-    let path = node.dir.join("notify");
+    node.stop(TIMEOUT).await.unwrap();
+    let path = node.dir.join("hooks.socket");
     let systemd = UnixDatagram::bind(&path).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
     systemd.set_read_timeout(Some(TIMEOUT)).unwrap();

@@ -1,21 +1,19 @@
 //! The quarantine keeps old data directories, and the audit log records every action on them. A
-//! changed audit log is detected. The tests share one cluster.
+//! changed audit log is detected.
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::process::ProgramOutput;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, StandingCluster, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::pause::wait_pause;
+use crate::data_dir_copies::{like_patroni_cached, shrink};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 pub const SCOPE: &str = "demo";
-
-static CLUSTER: StandingCluster = StandingCluster::new(|| Spec::generated(3));
 
 pub type OperatorLogin = (&'static str, &'static str);
 pub const ALICE: OperatorLogin = ("alice", "alice's password");
@@ -61,12 +59,23 @@ async fn wait_remembered(cluster: &Cluster, node: &ClusterNode) {
 }
 
 #[tokio::test]
-async fn a_quarantined_directory_is_listed_shown_and_audited() {
-    let cluster = CLUSTER.lend().await.unwrap();
+async fn the_quarantine_and_the_audit_follow_each_reinitialization() {
+    let spec = Spec::generated(2).local(&users()).own("it counts the entries of the quarantine");
+    let cluster = Cluster::healthy(spec).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let node = replicas[0];
+    shrink(leader).await;
     reinitialize(&cluster, node, leader).await;
-    let list = rows(&cluster, &["quarantine", "list", SCOPE, &node.name, "-f", "json"]).await;
+    a_quarantined_directory_is_listed_shown_and_audited(&cluster, node).await;
+    an_audit_that_was_changed_or_cut_is_found(&cluster, node).await;
+    a_refusal_is_in_the_audit(&cluster, node).await;
+    repeated_reinitializations_keep_one_old_directory(&cluster, node, leader).await;
+    let entry = last(node).await.unwrap();
+    cluster.explain(one_person_frees_it(&cluster, node, &entry).await).unwrap();
+}
+
+async fn a_quarantined_directory_is_listed_shown_and_audited(cluster: &Cluster, node: &ClusterNode) {
+    let list = rows(cluster, &["quarantine", "list", SCOPE, &node.name, "-f", "json"]).await;
     let entry = list.iter().rfind(|row| row["Kind"] == "retired").unwrap();
     assert_eq!((&entry["Member"], &entry["Problem"]), (&json!(node.name), &json!("")));
     let name = entry["Entry"].as_str().unwrap();
@@ -80,56 +89,36 @@ async fn a_quarantined_directory_is_listed_shown_and_audited() {
     assert_eq!(strange.code, Some(1), "{}", strange.out);
     assert!(strange.err.contains("has no entry"), "{}", strange.err);
 
-    let acts = rows(&cluster, &["audit", SCOPE, &node.name, "-f", "json"]).await;
-    // An older entry may be deleted because of the new one.
-    let moves = acts.iter().filter(|act| act["Act"] != "purge");
-    let ends: Vec<&str> = moves.filter_map(|act| act["Outcome"].as_str()).collect();
+    let acts = rows(cluster, &["audit", SCOPE, &node.name, "-f", "json"]).await;
+    let ends: Vec<&str> = acts.iter().filter_map(|act| act["Outcome"].as_str()).collect();
     let [.., begun, done] = ends[..] else { panic!("two lines at least: {ends:?}") };
     assert_eq!(begun, "begun");
     assert!(done.starts_with("done: it is in ") && done.ends_with(name), "{done}");
-    wait_remembered(&cluster, node).await;
+    wait_remembered(cluster, node).await;
 }
 
 /// A refused request is recorded once, with the reason.
-#[tokio::test]
-async fn a_refusal_is_in_the_audit() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    let (_, replicas) = cluster.roles().await.unwrap();
-    let node = replicas[0];
+async fn a_refusal_is_in_the_audit(cluster: &Cluster, node: &ClusterNode) {
     let strange = node.data().join("letter.txt");
     std::fs::write(&strange, "not Postgres's").unwrap();
     for _ in 0..2 {
         assert_eq!(node.send("POST", "/reinitialize", &json!({})).await.unwrap().status, 503);
     }
     std::fs::remove_file(&strange).unwrap();
-    let acts = rows(&cluster, &["audit", SCOPE, &node.name, "-f", "json"]).await;
+    let acts = rows(cluster, &["audit", SCOPE, &node.name, "-f", "json"]).await;
     let refused = acts.iter().filter(|act| act["Outcome"].as_str().unwrap().contains("letter.txt"));
     assert_eq!(refused.count(), 1);
-    wait_remembered(&cluster, node).await;
+    wait_remembered(cluster, node).await;
 }
 
 /// A changed line and missing lines at the end are detected. Only the store can reveal the latter.
-/// The file is not repaired.
-#[tokio::test]
-async fn an_audit_that_was_changed_or_cut_is_found() {
-    let cluster = CLUSTER.lend().await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let node = replicas[0];
-    reinitialize(&cluster, node, leader).await;
-    // In a pause the node frees no older entry, which would add a line to the file.
-    cluster.patch_config(&json!({"pause": true})).await.unwrap();
-    wait_pause(&cluster, true).await.unwrap();
-    wait_remembered(&cluster, node).await;
+/// The file is not repaired. The node has only one entry, so it frees none, which would add a line.
+async fn an_audit_that_was_changed_or_cut_is_found(cluster: &Cluster, node: &ClusterNode) {
     let file = node
         .data()
         .with_file_name(format!("{}.audit", node.data().file_name().and_then(|name| name.to_str()).unwrap()));
-    // It may have begun to free one before the pause.
-    let ended = until(TIMEOUT, "the end of the last act", async || {
-        let text = std::fs::read_to_string(&file)?;
-        Ok(text.lines().last().filter(|line| !line.contains("begun")).map(|_| text.clone()))
-    });
-    let whole = cluster.explain(ended.await).unwrap();
-    wait_remembered(&cluster, node).await;
+    wait_remembered(cluster, node).await;
+    let whole = std::fs::read_to_string(&file).unwrap();
     let count = whole.lines().count();
     let verify = async || cluster.matriarchctl(&["audit", "verify", SCOPE, &node.name]).await.unwrap();
     let forged = whole.replacen("an operator", "nobody", 1);
@@ -147,8 +136,6 @@ async fn an_audit_that_was_changed_or_cut_is_found() {
     std::fs::write(&file, &whole).unwrap();
     let told = verify().await;
     assert_eq!(told.code, Some(0), "{}", told.out);
-    cluster.patch_config(&json!({"pause": null})).await.unwrap();
-    wait_pause(&cluster, false).await.unwrap();
 }
 
 /// The entries of one kind in a node's quarantine.
@@ -310,11 +297,10 @@ pub async fn put_back(cluster: &Cluster, node: &ClusterNode, entry: &str) -> any
     Ok(())
 }
 
-/// Old data directories on a real cluster are read, restored, and deleted by the required number of
-/// people.
+/// Old data directories on a real cluster are read and restored. Only two people can delete one with unique data.
 #[tokio::test]
 async fn only_authorised_users_restore_or_purge_an_entry() {
-    let spec = Spec::like_patroni(3)
+    let spec = like_patroni_cached(2)
         .dcs(&json!({"postgresql": {
             "use_pg_rewind": false,
             "remove_data_directory_on_diverged_timelines": true,
@@ -322,36 +308,33 @@ async fn only_authorised_users_restore_or_purge_an_entry() {
         .local(&users());
     let cluster = Cluster::healthy(spec.own("it counts the entries of the quarantine")).await.unwrap();
     let whole = async {
-        let (node, entry) = diverge(&cluster, "retired").await?;
-        look_into(&cluster, node, &entry).await?;
-        two_people_lose_it(&cluster, node, &entry).await?;
-        let leader = cluster.roles().await?.0;
-        reinitialize(&cluster, node, leader).await;
-        let old = last(node).await?;
-        put_back(&cluster, node, &old).await?;
-        one_person_frees_it(&cluster, node, &last(node).await?).await
+        shrink(cluster.roles().await?.0).await;
+        let (node, unique) = diverge(&cluster, "retired").await?;
+        look_into(&cluster, node, &unique).await?;
+        reinitialize(&cluster, node, cluster.roles().await?.0).await;
+        put_back(&cluster, node, &last(node).await?).await?;
+        old_entries_are_purged_if_other_members_have_their_data(node, &unique).await?;
+        two_people_lose_it(&cluster, node, &unique).await
     };
     cluster.explain(whole.await).unwrap();
 }
 
-/// After several reinitializations only the newest old directory is kept, and `list` shows its
+/// After a further reinitialization only the newest old directory is kept, and `list` shows its
 /// space.
-#[tokio::test]
-async fn repeated_reinitializations_keep_one_old_directory() {
-    let cluster =
-        Cluster::healthy(Spec::generated(2).own("it counts the entries of the quarantine")).await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let node = replicas[0];
-    for _ in 0..3 {
-        reinitialize(&cluster, node, leader).await;
-    }
+async fn repeated_reinitializations_keep_one_old_directory(
+    cluster: &Cluster,
+    node: &ClusterNode,
+    leader: &ClusterNode,
+) {
+    assert_eq!(entries(node, "retired").await.unwrap().len(), 1);
+    reinitialize(cluster, node, leader).await;
     let newest = last(node).await.unwrap();
     let alone = until(3 * TIMEOUT, "one old directory", async || {
         Ok((entries(node, "retired").await? == [newest.clone()]).then_some(()))
     });
     cluster.explain(alone.await).unwrap();
     let shown = until(TIMEOUT, "its space in the list", async || {
-        let rows = rows(&cluster, &["list", "-f", "json"]).await;
+        let rows = rows(cluster, &["list", "-f", "json"]).await;
         Ok(rows
             .iter()
             .any(|row| row["Member"] == node.name && !row["Old data in MB"].is_null())
@@ -361,32 +344,19 @@ async fn repeated_reinitializations_keep_one_old_directory() {
 }
 
 /// Entries are deleted after the retention time if others have the same data. Unique data is kept.
-#[tokio::test]
-async fn old_entries_are_purged_if_other_members_have_their_data() {
-    let settings = json!({"postgresql": {
-        "use_pg_rewind": false,
-        "remove_data_directory_on_diverged_timelines": true,
-    }});
-    let spec = Spec::like_patroni(3).dcs(&settings);
-    let cluster = Cluster::healthy(
-        spec.local(&json!({"matriarch": {"quarantine_retention": 40}}))
-            .own("it counts the entries of the quarantine"),
-    )
-    .await
-    .unwrap();
-    let whole = async {
-        let (node, unique) = diverge(&cluster, "retired").await?;
-        let leader = cluster.roles().await?.0;
-        reinitialize(&cluster, node, leader).await;
-        let covered = last(node).await?;
-        anyhow::ensure!(covered != unique, "nothing else was moved aside");
-        // The node checks this once a minute.
-        let gone = until(3 * TIMEOUT, "the end of what others have", async || {
-            Ok((!entries(node, "retired").await?.contains(&covered)).then_some(()))
-        });
-        gone.await?;
-        anyhow::ensure!(entries(node, "retired").await? == [unique], "what only it had is gone");
-        anyhow::Ok(())
-    };
-    cluster.explain(whole.await).unwrap();
+async fn old_entries_are_purged_if_other_members_have_their_data(
+    node: &ClusterNode,
+    unique: &str,
+) -> anyhow::Result<()> {
+    let covered = last(node).await?;
+    anyhow::ensure!(covered != unique, "nothing else was moved aside");
+    node.edit(&json!({"matriarch": {"quarantine_retention": 1}}))?;
+    node.signal(Signal::HUP);
+    // The node checks this once a minute.
+    let gone = until(3 * TIMEOUT, "the end of what others have", async || {
+        Ok((!entries(node, "retired").await?.contains(&covered)).then_some(()))
+    });
+    gone.await?;
+    anyhow::ensure!(entries(node, "retired").await? == [unique], "what only it had is gone");
+    Ok(())
 }

@@ -6,12 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use matriarch_chaos::{Cluster, ClusterNode, Spec, holds_for, until};
+use matriarch_chaos::{Cluster, ClusterNode, holds_for, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::THREE;
 use crate::approvals::{ALICE, BOB, agree, call, users, waiting};
+use crate::data_dir_copies::like_patroni_cached;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,9 +60,10 @@ async fn refused(node: &ClusterNode, words: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
-    let (leader, replicas) = cluster.roles().await?;
-    let replica = replicas[0];
+/// If a single proof is missing, the request is refused and no file is moved.
+async fn no_directory_moves_if_one_check_fails(cluster: &Cluster) -> anyhow::Result<()> {
+    // The synchronous standby keeps its role.
+    let (leader, _, replica) = synchronous_roles(cluster).await?;
     // Proof 1: only files of Postgres.
     let photos = replica.data().join("photos");
     std::fs::write(&photos, "dear")?;
@@ -96,40 +98,21 @@ async fn each_proof(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// If a single proof is missing, the request is refused and no file is moved.
-#[tokio::test]
-async fn no_directory_moves_if_one_check_fails() {
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(2).own("it locks a role out, and watches an empty quarantine"))
-            .await
-            .unwrap();
-    cluster.explain(each_proof(&cluster).await).unwrap();
-}
-
 async fn waits_for_the_cluster_lock(cluster: &Cluster) -> anyhow::Result<()> {
     let (leader, replicas) = cluster.roles().await?;
     let (one, other) = (replicas[0], replicas[1]);
     let key = cluster.key("matriarch/cluster_lock");
     cluster.store.put(&key, "n9: a rewind of n9").await?;
-    let old = inodes(one)?;
-    one.reinitialize(&json!({})).await?;
-    let told = until(TIMEOUT, "it says that it waits", async || {
-        Ok(one.log().contains("the lock is held by n9: a rewind of n9").then_some(()))
-    });
-    told.await?;
-    anyhow::ensure!(
-        inodes(one)?.get(&one.data().display().to_string()) == old.get(&one.data().display().to_string())
-    );
-    cluster.store.delete(&key).await?;
-    cluster.wait_streaming(one, leader, TIMEOUT).await?;
-    let exchanged = until(TIMEOUT, "another directory", async || Ok((inodes(one)? != old).then_some(())));
-    exchanged.await?;
-    cluster.wait_healthy(TIMEOUT).await?;
-    // Two requests at the same time run one after the other, and the key is deleted at the end.
     let before = [(one, inode(one)?), (other, inode(other)?)];
     for node in [one, other] {
         node.reinitialize(&json!({})).await?;
     }
+    for (node, old) in before {
+        cluster.wait_log(node, "the lock is held by n9: a rewind of n9", TIMEOUT).await?;
+        anyhow::ensure!(inode(node)? == old, "{} has not waited", node.name);
+    }
+    // The two requests run one after the other, and the key is deleted at the end.
+    cluster.store.delete(&key).await?;
     for (node, old) in before {
         // Do not count the entries of the quarantine: an older one may be freed at any time.
         let exchanged =
@@ -168,11 +151,20 @@ fn named<'a>(cluster: &'a Cluster, name: &str) -> anyhow::Result<&'a ClusterNode
     node.ok_or_else(|| anyhow::anyhow!("there is no {name}"))
 }
 
-async fn broken_promise(cluster: &Cluster) -> anyhow::Result<()> {
+/// The leader, its synchronous standby, and the third member.
+async fn synchronous_roles(cluster: &Cluster) -> anyhow::Result<(&ClusterNode, &ClusterNode, &ClusterNode)> {
     let standby = named(cluster, &synchronous_standby(cluster).await?)?;
     let (leader, replicas) = cluster.roles().await?;
     let other =
         *replicas.iter().find(|node| node.name != standby.name).ok_or_else(|| anyhow::anyhow!("no third"))?;
+    Ok((leader, standby, other))
+}
+
+/// Synchronous mode, after a failover that accepted a data loss: nodes with acknowledged rows keep
+/// their data directory, whatever the settings allow. They log the reason until two people approve
+/// the loss.
+async fn a_directory_with_possibly_acknowledged_commits_stays(cluster: &Cluster) -> anyhow::Result<()> {
+    let (leader, standby, other) = synchronous_roles(cluster).await?;
     leader.sql("create table promised (id int); insert into promised values (1)").await?;
     let has_it = until(TIMEOUT, "the first row on the asynchronous replica", async || {
         let rows = other.sql("select count(*) from promised").await.unwrap_or_default();
@@ -277,11 +269,8 @@ fn inode(node: &ClusterNode) -> anyhow::Result<u64> {
     Ok(std::fs::symlink_metadata(node.data())?.ino())
 }
 
-/// Synchronous mode, after a failover that accepted a data loss: nodes with acknowledged rows keep
-/// their data directory, whatever the settings allow. They log the reason until two people approve
-/// the loss.
 #[tokio::test]
-async fn a_directory_with_possibly_acknowledged_commits_stays() {
+async fn a_directory_moves_only_with_every_proof() {
     let settings = json!({
         "synchronous_mode": true,
         "postgresql": {
@@ -292,9 +281,10 @@ async fn a_directory_with_possibly_acknowledged_commits_stays() {
     });
     // Use etcd, because two of the three nodes die.
     let cluster = Cluster::healthy(
-        Spec::like_patroni(3).dcs(&settings).local(&users()).own("it loses confirmed commits on purpose"),
+        like_patroni_cached(3).dcs(&settings).local(&users()).own("it loses confirmed commits on purpose"),
     )
     .await
     .unwrap();
-    cluster.explain(broken_promise(&cluster).await).unwrap();
+    cluster.explain(no_directory_moves_if_one_check_fails(&cluster).await).unwrap();
+    cluster.explain(a_directory_with_possibly_acknowledged_commits_stays(&cluster).await).unwrap();
 }

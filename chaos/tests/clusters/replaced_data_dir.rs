@@ -10,20 +10,45 @@ use serde_json::json;
 use crate::THREE;
 use crate::common::sentences::RELOADED;
 use crate::custom_methods::as_operator;
+use crate::data_dir_copies::shrink;
 use crate::quarantine::{entries, free, reinitialize, users};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The steps at which the daemon can be killed, and if the copy is already in place.
-const STEPS: [(&str, bool); 7] = [
+/// A step at which the daemon is killed, and if its work takes effect nevertheless.
+///
+/// The daemon that repairs after one step is the one to be killed at the next. So in each list, that repair must not
+/// pass the next step.
+type Step = (&'static str, bool);
+
+/// The repair after `exchanged`, `aside` or `marked` passes all three.
+const RECLONE_STEPS: [Step; 7] = [
     ("ticket", false),
-    ("cloned", false),
-    ("permit", false),
-    ("journal", false),
     ("exchanged", true),
+    ("cloned", false),
     ("aside", true),
+    ("permit", false),
     ("marked", true),
+    ("journal", false),
 ];
+
+/// A purge that has begun is followed by a new copy, which passes these three too. Its repair passes `purge-renamed`,
+/// `purge-half` and `purge-freed`.
+const RESTORE_AND_PURGE_STEPS: [Step; 9] = [
+    ("exchanged", true),
+    ("purge-freed", true),
+    ("restore-journal", false),
+    ("aside", true),
+    ("purge-half", true),
+    ("purge-permit", false),
+    ("marked", true),
+    ("purge-renamed", true),
+    ("purge-journal", true),
+];
+
+/// Each repair of a restore that has begun passes `restore-emptied` and `restore-back`.
+const EXTERNAL_WAL_STEPS: [Step; 4] =
+    [("restore-emptied", true), ("restore-aside", true), ("restore-journal", false), ("restore-back", true)];
 
 fn inode(path: &Path) -> anyhow::Result<u64> {
     Ok(std::fs::symlink_metadata(path)?.ino())
@@ -48,25 +73,72 @@ fn quarantine(node: &ClusterNode) -> anyhow::Result<(Vec<PathBuf>, usize)> {
     Ok((entries, unfinished))
 }
 
-async fn dies_at(cluster: &Cluster, step: &str, exchanged: bool) -> anyhow::Result<()> {
-    let (leader, replicas) = cluster.roles().await?;
-    let replica = replicas[0];
-    replica.stop(TIMEOUT).await?;
-    let file = replica.file().display().to_string();
-    replica.start_with(&[file], &[("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())])?;
-    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
+/// A standby whose daemon is killed at each of some steps.
+struct Victim<'a> {
+    cluster: &'a Cluster,
+    leader: &'a ClusterNode,
+    replica: &'a ClusterNode,
+    steps_ahead: std::slice::Iter<'a, Step>,
+}
+
+impl<'a> Victim<'a> {
+    /// Restarts the standby, to be killed at the first step.
+    async fn of(cluster: &'a Cluster, steps: &'a [Step]) -> Self {
+        let (leader, replicas) = cluster.roles().await.unwrap();
+        let mut victim = Self { cluster, leader, replica: replicas[0], steps_ahead: steps.iter() };
+        victim.replica.stop(TIMEOUT).await.unwrap();
+        victim.start().await.unwrap();
+        victim
+    }
+
+    /// Starts the daemon, to be killed at the next step if there is one. Waits until the cluster is whole.
+    async fn start(&mut self) -> anyhow::Result<()> {
+        let Self { cluster, leader, replica, .. } = *self;
+        let variable = |(step, _): &Step| ("MATRIARCH_TEST_DIES_AT".to_owned(), (*step).to_owned());
+        let variables = Vec::from_iter(self.steps_ahead.next().map(variable));
+        replica.start_with(&[replica.file().display().to_string()], &variables)?;
+        // Postgres may have streamed all the time, so wait for an answer of the daemon too.
+        let answers = async || Ok((replica.code("/health").await == 200).then_some(()));
+        until(TIMEOUT, "an answer of the daemon", answers).await?;
+        cluster.wait_streaming(replica, leader, TIMEOUT).await?;
+        cluster.wait_healthy(TIMEOUT).await.map(drop)
+    }
+
+    async fn wait_killed(&self) -> anyhow::Result<()> {
+        let code = self.replica.wait_end(TIMEOUT).await?;
+        anyhow::ensure!(code.is_none(), "it was not killed, but ended with {code:?}");
+        Ok(())
+    }
+
+    /// Waits until the daemon was killed, and starts it again. Its lock would stay until the end of its lease, which
+    /// only the test of the reclone waits for.
+    async fn revive(&mut self) -> anyhow::Result<()> {
+        self.wait_killed().await?;
+        self.start().await?;
+        self.cluster.store.delete(&self.cluster.key("matriarch/cluster_lock")).await
+    }
+
+    /// The old directory in the quarantine. Makes a new copy if there is none.
+    async fn entry(&self) -> anyhow::Result<String> {
+        if entries(self.replica, "retired").await?.is_empty() {
+            reinitialize(self.cluster, self.replica, self.leader).await;
+        }
+        let entry = entries(self.replica, "retired").await?.pop();
+        entry.ok_or_else(|| anyhow::anyhow!("nothing is in the quarantine"))
+    }
+}
+
+async fn dies_at(victim: &mut Victim<'_>, step: &str, exchanged: bool) -> anyhow::Result<()> {
+    let Victim { leader, replica, .. } = *victim;
     let (old, (before, _)) = (inode(&replica.data())?, quarantine(replica)?);
     leader.sql(&format!("insert into kept values ('{step}')")).await?;
     replica.reinitialize(&json!({})).await?;
-    let code = replica.wait_end(TIMEOUT).await?;
-    anyhow::ensure!(code.is_none(), "it was not killed, but ended with {code:?}");
+    victim.wait_killed().await?;
     // At every step, one of the two directories must be complete and in place.
     let there = inode(&replica.data())?;
     anyhow::ensure!((there != old) == exchanged, "before the restart: {there} instead of {old}");
     anyhow::ensure!(replica.data().join("PG_VERSION").exists() && replica.data().join("global").exists());
-    replica.start()?;
-    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
-    cluster.wait_healthy(TIMEOUT).await?;
+    victim.start().await?;
     anyhow::ensure!(inode(&replica.data())? == there, "another directory after the restart");
     let (after, unfinished) = quarantine(replica)?;
     anyhow::ensure!(unfinished == 0, "an unfinished copy was left");
@@ -90,56 +162,24 @@ async fn dies_at(cluster: &Cluster, step: &str, exchanged: bool) -> anyhow::Resu
 async fn a_reclone_killed_at_any_step_leaves_the_old_or_the_new_directory() {
     let cluster =
         Cluster::healthy(Spec::generated(2).own("it counts the entries of the quarantine")).await.unwrap();
-    cluster.roles().await.unwrap().0.sql("create table kept (step text)").await.unwrap();
-    for (step, exchanged) in STEPS {
-        let outcome = dies_at(&cluster, step, exchanged).await;
-        cluster.explain(outcome.map_err(|error| error.context(step.to_owned()))).unwrap();
+    let leader = cluster.roles().await.unwrap().0;
+    shrink(leader).await;
+    leader.sql("create table kept (step text)").await.unwrap();
+    let mut victim = Victim::of(&cluster, &RECLONE_STEPS).await;
+    for (step, exchanged) in RECLONE_STEPS {
+        let outcome = dies_at(&mut victim, step, exchanged).await;
+        cluster.explain(outcome.map_err(|error| error.context(step))).unwrap();
     }
 }
 
-/// Starts a replica that is killed at this step, with one old directory in its quarantine. Returns
-/// the leader and the quarantine entry.
-async fn entry_to_purge<'a>(
-    cluster: &'a Cluster,
-    replica: &ClusterNode,
-    step: &str,
-) -> anyhow::Result<(&'a ClusterNode, String)> {
-    let leader = cluster.roles().await?.0;
-    if entries(replica, "retired").await?.is_empty() {
-        reinitialize(cluster, replica, leader).await;
-    }
-    replica.stop(TIMEOUT).await?;
-    let file = replica.file().display().to_string();
-    replica.start_with(&[file], &[("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())])?;
-    serves(cluster, replica, leader).await?;
-    let entry = entries(replica, "retired").await?.pop();
-    Ok((leader, entry.ok_or_else(|| anyhow::anyhow!("nothing is in the quarantine"))?))
-}
-
-/// Waits until the daemon was killed, and starts it again.
-async fn again(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -> anyhow::Result<()> {
-    let code = replica.wait_end(TIMEOUT).await?;
-    anyhow::ensure!(code.is_none(), "it was not killed, but ended with {code:?}");
-    replica.start()?;
-    serves(cluster, replica, leader).await
-}
-
-/// Postgres may have streamed all the time, so wait for an answer of the daemon too.
-async fn serves(cluster: &Cluster, replica: &ClusterNode, leader: &ClusterNode) -> anyhow::Result<()> {
-    let answers = async || Ok((replica.code("/health").await == 200).then_some(()));
-    until(TIMEOUT, "an answer of the daemon", answers).await?;
-    cluster.wait_streaming(replica, leader, TIMEOUT).await?;
-    cluster.wait_healthy(TIMEOUT).await.map(drop)
-}
-
-async fn dies_restoring(cluster: &Cluster, step: &str, restored: bool) -> anyhow::Result<()> {
-    let replica = cluster.roles().await?.1[0];
-    let (leader, entry) = entry_to_purge(cluster, replica, step).await?;
+async fn dies_restoring(victim: &mut Victim<'_>, restored: bool) -> anyhow::Result<()> {
+    let Victim { cluster, replica, .. } = *victim;
+    let entry = victim.entry().await?;
     let in_quarantine = |entry: &str| inode(&replica.dir.join("data.quarantine").join(entry).join("data"));
     let (present, old) = (inode(&replica.data())?, in_quarantine(&entry)?);
-    let _killed =
+    let asked =
         cluster.matriarchctl(&["quarantine", "restore", "demo", &replica.name, &entry, "--force"]).await?;
-    again(cluster, replica, leader).await?;
+    victim.revive().await.map_err(|error| error.context(format!("{asked:?}")))?;
     let (stands, kept) = if restored { (old, present) } else { (present, old) };
     anyhow::ensure!(inode(&replica.data())? == stands, "another directory is in place");
     let [left] = &entries(replica, "retired").await?[..] else { anyhow::bail!("not one entry") };
@@ -147,15 +187,16 @@ async fn dies_restoring(cluster: &Cluster, step: &str, restored: bool) -> anyhow
     Ok(())
 }
 
-async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Result<()> {
-    let replica = cluster.roles().await?.1[0];
-    let (leader, entry) = entry_to_purge(cluster, replica, step).await?;
+async fn dies_freeing(victim: &mut Victim<'_>, begun: bool) -> anyhow::Result<()> {
+    let Victim { cluster, replica, .. } = *victim;
+    let entry = victim.entry().await?;
     let folder = replica.dir.join("data.quarantine").join(&entry);
-    // The lock of the daemon that was killed last stays until its lease ends.
-    let has_lock =
-        async || Ok((!free(cluster, replica, &entry).await?.err.contains("ask again")).then_some(()));
-    until(TIMEOUT, "the cluster lock", has_lock).await?;
-    again(cluster, replica, leader).await?;
+    // A copy that has just ended may still have the lock.
+    let has_lock = async || {
+        Ok(Some(free(cluster, replica, &entry).await?).filter(|asked| !asked.err.contains("ask again")))
+    };
+    let asked = until(TIMEOUT, "the cluster lock", has_lock).await?;
+    victim.revive().await.map_err(|error| error.context(format!("{asked:?}")))?;
     if !begun {
         anyhow::ensure!(entries(replica, "retired").await? == [entry], "it is not whole any more");
         anyhow::ensure!(folder.join("data/PG_VERSION").exists());
@@ -168,32 +209,30 @@ async fn dies_freeing(cluster: &Cluster, step: &str, begun: bool) -> anyhow::Res
 
 /// An old directory is restored or deleted. If the daemon is killed at any step, the directory is
 /// either complete in its place, or its deletion continues until it is gone.
-#[tokio::test]
-async fn a_killed_restore_or_purge_is_completed() {
-    let cluster =
-        Cluster::healthy(Spec::generated(2).local(&users()).own("it counts the entries of the quarantine"))
-            .await
-            .unwrap();
-    for (step, restored) in
-        [("restore-journal", false), ("exchanged", true), ("aside", true), ("marked", true)]
-    {
-        let outcome = dies_restoring(&cluster, step, restored).await;
-        cluster.explain(outcome.map_err(|error| error.context(step.to_owned()))).unwrap();
-    }
-    let steps = [
-        ("purge-permit", false),
-        ("purge-journal", true),
-        ("purge-renamed", true),
-        ("purge-half", true),
-        ("purge-freed", true),
-    ];
-    for (step, begun) in steps {
-        let outcome = dies_freeing(&cluster, step, begun).await;
-        cluster.explain(outcome.map_err(|error| error.context(step.to_owned()))).unwrap();
+async fn a_killed_restore_or_purge_is_completed(cluster: &Cluster) {
+    let mut victim = Victim::of(cluster, &RESTORE_AND_PURGE_STEPS).await;
+    for (step, takes_effect) in RESTORE_AND_PURGE_STEPS {
+        let outcome = match step.starts_with("purge-") {
+            true => dies_freeing(&mut victim, takes_effect).await,
+            false => dies_restoring(&mut victim, takes_effect).await,
+        };
+        cluster.explain(outcome.map_err(|error| error.context(step))).unwrap();
     }
 }
 
-/// The same with `pg_wal` outside the data directory. The exchange then needs several moves.
+#[tokio::test]
+async fn directories_are_exchanged_restored_and_purged_whole() {
+    let command = "test %f != 00000009.history || { sleep 32; false; }";
+    let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
+    let spec = Spec::generated(2).dcs(&settings).local(&users());
+    let cluster = Cluster::healthy(spec.own("it counts the entries of the quarantine")).await.unwrap();
+    shrink(cluster.roles().await.unwrap().0).await;
+    the_old_directory_stays_until_the_copy_is_verified(&cluster).await;
+    a_killed_restore_or_purge_is_completed(&cluster).await;
+    a_slow_archive_does_not_prevent_the_exchange(&cluster).await;
+}
+
+/// A restore is killed, with `pg_wal` outside the data directory. The exchange then needs several moves.
 #[tokio::test]
 async fn a_directory_with_external_wal_is_restored_completely() {
     let cluster = Cluster::in_slot(
@@ -207,15 +246,11 @@ async fn a_directory_with_external_wal_is_restored_completely() {
         node.edit(&json!({"bootstrap": {"initdb": options}, "postgresql": {"basebackup": options}})).unwrap();
         node.start().unwrap();
     }
-    cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
-    for (step, restored) in [
-        ("restore-journal", false),
-        ("restore-aside", true),
-        ("restore-emptied", true),
-        ("restore-back", true),
-    ] {
-        let outcome = dies_restoring(&cluster, step, restored).await;
-        cluster.explain(outcome.map_err(|error| error.context(step.to_owned()))).unwrap();
+    shrink(cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
+    let mut victim = Victim::of(&cluster, &EXTERNAL_WAL_STEPS).await;
+    for (step, restored) in EXTERNAL_WAL_STEPS {
+        let outcome = dies_restoring(&mut victim, restored).await;
+        cluster.explain(outcome.map_err(|error| error.context(step))).unwrap();
         for node in &cluster.nodes {
             let link = std::fs::read_link(node.data().join("pg_wal")).unwrap();
             assert!(link == log(node) && log(node).join("archive_status").exists(), "{step}: {link:?}");
@@ -235,10 +270,7 @@ async fn a_directory_with_external_wal_is_restored_completely() {
 
 /// The old directory stays in place while the copy is made. Afterwards it is in the quarantine with
 /// the same inode.
-#[tokio::test]
-async fn the_old_directory_stays_until_the_copy_is_verified() {
-    let cluster =
-        Cluster::healthy(Spec::generated(2).own("it counts the entries of the quarantine")).await.unwrap();
+async fn the_old_directory_stays_until_the_copy_is_verified(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let replica = replicas[0];
     let old = inode(&replica.data()).unwrap();
@@ -263,14 +295,8 @@ async fn the_old_directory_stays_until_the_copy_is_verified() {
     assert_eq!(inode(&entries[0].join("data")).unwrap(), old);
 }
 
-/// The evidence for an exchange is valid for 30 s, and the archive takes longer here.
-#[tokio::test]
-async fn a_slow_archive_does_not_prevent_the_exchange() {
-    let command = "test %f != 00000009.history || { sleep 32; false; }";
-    let settings = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-    let cluster = Cluster::healthy(Spec::generated(2).dcs(&settings).own("it adds a false history file"))
-        .await
-        .unwrap();
+/// The evidence for an exchange is valid for 30 s, and the archive takes longer for this false history file.
+async fn a_slow_archive_does_not_prevent_the_exchange(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     let wal = replicas[0].data().join("pg_wal");
     as_operator(&format!(

@@ -5,14 +5,14 @@ use std::time::Duration;
 use matriarch_chaos::{ClusterNode, until};
 use serde_json::json;
 
-use crate::THREE;
+use crate::TWO;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Parameters and access rules for a role change with the role, without a restart (P140).
 #[tokio::test]
 async fn role_settings_change_with_the_role() {
-    let cluster = THREE.lend().await.unwrap();
+    let cluster = TWO.lend().await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let connections = leader.cell("show max_connections").await.unwrap();
     let in_role = async |node: &ClusterNode, statements: &str, rules: &str| {

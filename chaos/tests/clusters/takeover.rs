@@ -30,17 +30,6 @@ async fn serve(cluster: &Cluster, data: &Path, address: std::net::SocketAddr, mo
     .await;
 }
 
-/// One node, not started, beside a running server with these roles.
-async fn beside_a_server(spec: Spec, roles: &str) -> (Cluster, Option<i32>) {
-    let cluster = Cluster::in_slot(spec.own("it begins beside a running server")).await.unwrap();
-    let node = &cluster.nodes[0];
-    serve(&cluster, &node.data(), node.postgres, "").await;
-    node.sql(&format!("create table kept (id int); {roles}")).await.unwrap();
-    let postmaster = node.postmaster();
-    assert!(postmaster.is_some());
-    (cluster, postmaster)
-}
-
 async fn leads(cluster: &Cluster, node: &ClusterNode) {
     let leads = until(TIMEOUT, "the server as the leader's", async || {
         Ok((node.code("/primary").await == 200).then_some(()))
@@ -48,12 +37,24 @@ async fn leads(cluster: &Cluster, node: &ClusterNode) {
     cluster.explain(leads.await).unwrap();
 }
 
-/// The replication role is wrong. The server must go on, and `why` must say what to correct. After
-/// the correction it is taken over without a restart.
-async fn goes_on(role: &str, words: &str, correction: &str) {
-    let (cluster, postmaster) = beside_a_server(Spec::like_patroni(1), role).await;
+#[tokio::test]
+async fn a_server_takes_writes_until_it_can_be_taken_over() {
+    let cluster =
+        Cluster::in_slot(Spec::like_patroni(1).own("it begins beside a running server")).await.unwrap();
     let node = &cluster.nodes[0];
-    node.start().unwrap();
+    serve(&cluster, &node.data(), node.postgres, "").await;
+    node.sql("create table kept (id int); create role replicator login password 'another'").await.unwrap();
+    let postmaster = node.postmaster();
+    assert!(postmaster.is_some());
+    a_store_that_is_away_at_the_first_start_ends_no_writes(&cluster, node).await;
+    a_role_without_replication_ends_no_writes(&cluster, node).await;
+    a_wrong_replication_password_ends_no_writes(&cluster, node).await;
+    leads(&cluster, node).await;
+    assert_eq!(node.postmaster(), postmaster, "{}", cluster.report());
+}
+
+/// The replication role is wrong. The server must go on, and `why` must say what to correct.
+async fn goes_on(cluster: &Cluster, node: &ClusterNode, words: &str, correction: &str) {
     let told = until(TIMEOUT, words, async || {
         let because = node.get("/why").await?.json()["because"].as_str().unwrap_or_default().to_owned();
         Ok(because.contains(words).then_some(()))
@@ -62,36 +63,21 @@ async fn goes_on(role: &str, words: &str, correction: &str) {
     assert_eq!(node.code("/primary").await, 503);
     node.sql("insert into kept values (1)").await.unwrap();
     node.sql(correction).await.unwrap();
-    leads(&cluster, node).await;
-    assert_eq!(node.postmaster(), postmaster, "{}", cluster.report());
 }
 
-#[tokio::test]
-async fn a_wrong_replication_password_ends_no_writes() {
-    goes_on(
-        "create role replicator login replication password 'another'",
-        "replicator cannot log in (password authentication failed",
-        &format!("alter role replicator password '{REPLICATION_PASSWORD}'"),
-    )
-    .await;
+async fn a_wrong_replication_password_ends_no_writes(cluster: &Cluster, node: &ClusterNode) {
+    let correction = format!("alter role replicator password '{REPLICATION_PASSWORD}'");
+    goes_on(cluster, node, "replicator cannot log in (password authentication failed", &correction).await;
 }
 
-#[tokio::test]
-async fn a_role_without_replication_ends_no_writes() {
-    goes_on(
-        &format!("create role replicator login password '{REPLICATION_PASSWORD}'"),
-        "replicator may not replicate: ALTER ROLE",
-        "alter role replicator replication",
-    )
-    .await;
+async fn a_role_without_replication_ends_no_writes(cluster: &Cluster, node: &ClusterNode) {
+    goes_on(cluster, node, "replicator may not replicate: ALTER ROLE", "alter role replicator replication")
+        .await;
 }
 
 /// The store has never answered. The server goes on, and `list`, `why`, health checks and metrics
 /// say what the node waits for.
-#[tokio::test]
-async fn a_store_that_is_away_at_the_first_start_ends_no_writes() {
-    let (cluster, postmaster) = beside_a_server(Spec::like_patroni(1), "").await;
-    let node = &cluster.nodes[0];
+async fn a_store_that_is_away_at_the_first_start_ends_no_writes(cluster: &Cluster, node: &ClusterNode) {
     cluster.store.freeze().unwrap();
     node.start().unwrap();
     let told = until(TOLD, "the metric", async || {
@@ -118,8 +104,6 @@ async fn a_store_that_is_away_at_the_first_start_ends_no_writes() {
     }
     node.sql("insert into kept values (1)").await.unwrap();
     cluster.store.thaw();
-    leads(&cluster, node).await;
-    assert_eq!(node.postmaster(), postmaster, "{}", cluster.report());
 }
 
 #[allow(clippy::disallowed_methods, reason = "a link that was wrong: the test plays the operator")]
@@ -128,25 +112,37 @@ fn point(link: &Path, to: &Path) {
     std::os::unix::fs::symlink(to, link).unwrap();
 }
 
-/// The first server is that of a Debian package: its configuration names a data directory. On the
-/// second host another server runs at that path. The copy must use its own directory.
+/// The first server is that of a Debian package: its configuration names a data directory.
 #[tokio::test]
-async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
+async fn a_server_that_was_taken_over_is_copied_and_replaced_safely() {
     let cluster =
         Cluster::in_slot(Spec::like_patroni(2).own("it begins beside a running server")).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
-    // Both hosts have this path. Here it is a link, which changes before the second node starts.
+    // Both hosts have this path. Here it is a link, which changes before a node starts.
     let place = shared(&cluster, "lib").join("main");
     point(&place, &first.data());
     let more = format!("data_directory = '{}'", place.display());
     serve(&cluster, &first.data(), first.postgres, &more).await;
+    let postmaster = first.postmaster();
     first.start().unwrap();
     leads(&cluster, first).await;
+    assert_eq!(first.postmaster(), postmaster, "{}", cluster.report());
+    a_copy_leaves_the_server_at_the_copied_path_alone(&cluster, first, second, &place).await;
+    point(&place, &first.data());
+    wal_without_hint_bits_is_not_rewound(&cluster, first, second).await;
+}
 
-    let package: PathBuf = shared(&cluster, "package").join("main");
+/// On the second host another server runs at the path that the first one names. The copy must use its own directory.
+async fn a_copy_leaves_the_server_at_the_copied_path_alone(
+    cluster: &Cluster,
+    first: &ClusterNode,
+    second: &ClusterNode,
+    place: &Path,
+) {
+    let package: PathBuf = shared(cluster, "package").join("main");
     let address = std::net::SocketAddr::from((cluster.net().address(50), first.postgres.port()));
-    serve(&cluster, &package, address, "").await;
-    point(&place, &package);
+    serve(cluster, &package, address, "").await;
+    point(place, &package);
     let theirs = std::fs::read_to_string(package.join("postmaster.pid")).unwrap();
     second.start().unwrap();
     cluster.wait_streaming(second, first, TIMEOUT).await.unwrap();
@@ -154,7 +150,7 @@ async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
     assert_eq!(second.cell("show data_directory").await.unwrap(), data);
 
     // The path does not exist at all.
-    point(&place, Path::new("/nowhere"));
+    point(place, Path::new("/nowhere"));
     second.stop(TIMEOUT).await.unwrap();
     second.start().unwrap();
     cluster.wait_streaming(second, first, TIMEOUT).await.unwrap();
@@ -163,18 +159,12 @@ async fn a_copy_leaves_the_server_at_the_copied_path_alone() {
 }
 
 /// The server ran without `wal_log_hints` when it failed. A later start by hand turns that on in `pg_control`.
-#[tokio::test]
-async fn wal_without_hint_bits_is_not_rewound() {
-    let (cluster, _) = beside_a_server(Spec::like_patroni(2), "").await;
-    let (old, new) = (&cluster.nodes[0], &cluster.nodes[1]);
+async fn wal_without_hint_bits_is_not_rewound(cluster: &Cluster, old: &ClusterNode, new: &ClusterNode) {
     let has_checksums = old.cell("show data_checksums").await.unwrap() == "on";
-    old.start().unwrap();
-    leads(&cluster, old).await;
-    new.start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.kill();
-    leads(&cluster, new).await;
-    start_by_hand(&cluster, old).await;
+    leads(cluster, new).await;
+    start_by_hand(cluster, old).await;
     old.start().unwrap();
     // They are the default since Postgres 18, and make the rewind safe.
     if has_checksums {

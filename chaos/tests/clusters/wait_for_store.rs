@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::shared_memory::saved_deadline;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
-use serde_json::json;
 
 use crate::custom_methods::{as_operator, start_by_hand};
+use crate::data_dir_copies::like_patroni_cached;
 use crate::events::{event, listen};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,31 +26,51 @@ async fn start_without_store(cluster: &Cluster, node: &ClusterNode) {
 }
 
 #[tokio::test]
-async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby() {
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(1).own("its member sends events from its start")).await.unwrap();
+async fn no_former_leader_takes_writes_before_the_store_answers() {
+    let cluster = Cluster::in_slot(like_patroni_cached(1).own("it starts servers by hand")).await.unwrap();
     let node = &cluster.nodes[0];
+    let lead_again = async || {
+        cluster.store.thaw();
+        if node.pid().is_none() {
+            node.start().unwrap();
+        }
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
+    };
+    a_server_that_was_never_in_a_cluster_is_not_stopped(&cluster, node).await;
+    as_operator(&format!("rm -rf {0} {0}.*", node.data().display())).await;
+    lead_again().await;
+    // This needs the first lease of the node: an earlier one would have left its deadline.
+    a_killed_fencer_is_replaced_before_the_store_answers(&cluster, node).await;
+    lead_again().await;
+    after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby(&cluster, node).await;
+    each_primary_that_another_program_starts_is_stopped(&cluster, node).await;
+    lead_again().await;
+    after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby(&cluster, node).await;
+}
+
+async fn after_a_power_loss_pg_ctl_starts_the_former_leader_as_a_standby(
+    cluster: &Cluster,
+    node: &ClusterNode,
+) {
     node.sql("create table orders as select 7 as id").await.unwrap();
     node.kill();
     listen(node);
-    start_without_store(&cluster, node).await;
-    start_by_hand(&cluster, node).await;
+    start_without_store(cluster, node).await;
+    start_by_hand(cluster, node).await;
     assert_eq!(node.cell("select pg_is_in_recovery()").await.unwrap(), "t");
-    let told = event(&cluster, node, "no_writes").await;
+    let told = event(cluster, node, "no_writes").await;
     assert!(told["reason"].as_str().unwrap().contains("has not reached the store"), "{told}");
     cluster.store.thaw();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    event(&cluster, node, "writes_again").await;
+    event(cluster, node, "writes_again").await;
     assert_eq!(node.cell("delete from orders returning id").await.unwrap(), "7");
 }
 
-#[tokio::test]
-async fn after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby() {
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(1).own("it ends with a server that was started by hand"))
-            .await
-            .unwrap();
-    let node = &cluster.nodes[0];
+async fn after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby(
+    cluster: &Cluster,
+    node: &ClusterNode,
+) {
+    assert!(!node.data().join("standby.signal").exists());
     node.signal(Signal::KILL);
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     let is_marked = async || Ok(data.join("standby.signal").exists().then_some(()));
@@ -63,48 +83,39 @@ async fn after_a_kill_by_the_fencer_pg_ctl_starts_the_former_leader_as_a_standby
 }
 
 /// For example, `postgresql.service` starts the old primary after a reboot. No fencer guards that server.
-#[tokio::test]
-async fn each_primary_that_another_program_starts_is_stopped() {
-    let cluster = Cluster::healthy(Spec::like_patroni(1).own("it starts servers by hand")).await.unwrap();
-    let node = &cluster.nodes[0];
+async fn each_primary_that_another_program_starts_is_stopped(cluster: &Cluster, node: &ClusterNode) {
     node.stop(TIMEOUT).await.unwrap();
-    start_without_store(&cluster, node).await;
+    start_without_store(cluster, node).await;
     std::fs::remove_file(node.data().join("standby.signal")).unwrap();
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
+    let logged = || node.log().matches("Postgres is stopped: the store").count();
+    let before = logged();
     for stops in 1..=2 {
         as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -W start", data.display())).await;
         let stopped = until(TIMEOUT, "the stop", async || {
-            let is_logged = node.log().matches("Postgres is stopped: the store").count() == stops;
-            Ok((is_logged && node.postmaster().is_none()).then_some(()))
+            Ok((logged() == before + stops && node.postmaster().is_none()).then_some(()))
         });
         cluster.explain(stopped.await).unwrap();
     }
 }
 
 /// The operator prepares a takeover, and the server was down at the start of the daemon.
-#[tokio::test]
-async fn a_server_that_was_never_in_a_cluster_is_not_stopped() {
-    let cluster =
-        Cluster::in_slot(Spec::like_patroni(1).own("its member has never been in a cluster")).await.unwrap();
-    let node = &cluster.nodes[0];
+async fn a_server_that_was_never_in_a_cluster_is_not_stopped(cluster: &Cluster, node: &ClusterNode) {
     let (bin, data) = (cluster.tools.postgres.display(), node.data());
     as_operator(&format!("{bin}/initdb -D {} --no-sync > /dev/null", data.display())).await;
-    start_without_store(&cluster, node).await;
+    start_without_store(cluster, node).await;
     let options = format!("-c listen_addresses= -k {}", node.dir.display());
     as_operator(&format!("{bin}/pg_ctl -D {0} -l {0}.log -o '{options}' -w start", data.display())).await;
     let postmaster = node.postmaster();
     // A daemon that ends without the store checks for a primary once more.
     node.stop(TIMEOUT).await.unwrap();
     assert!(postmaster.is_some() && node.postmaster() == postmaster, "{}", node.log());
+    as_operator(&format!("{bin}/pg_ctl -D {} -w stop", data.display())).await;
 }
 
 /// The daemon and its fencer are killed together. The next daemon has a fencer before it reaches the store, so the
 /// primary ends even if that daemon is killed too.
-#[tokio::test]
-async fn a_killed_fencer_is_replaced_before_the_store_answers() {
-    let spec = Spec::like_patroni(1).dcs(&json!({"ttl": 10}));
-    let cluster = Cluster::healthy(spec.own("its only member has etcd")).await.unwrap();
-    let node = &cluster.nodes[0];
+async fn a_killed_fencer_is_replaced_before_the_store_answers(cluster: &Cluster, node: &ClusterNode) {
     let replace_both = async || {
         let killed = node.fencer().unwrap();
         node.kill_coordinator();
