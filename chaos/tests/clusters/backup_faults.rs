@@ -1,6 +1,7 @@
 //! Faults during a backup, a restore and a drill: killed daemons, a failover and a full storage.
 //! Nothing is lost, and the next run succeeds.
 
+use std::path::Path;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::disk::{self, FileSystem};
@@ -11,10 +12,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::backup_drills::change_settings;
+use crate::backup_repositories::{
+    a_damaged_page_is_an_alarm_and_the_last_good_backup_stays, dumps_are_made_on_a_schedule,
+};
 use crate::backup_restores::request_restore;
+use crate::backup_settings::a_copy_gets_the_limits_and_libraries_that_it_needs;
 use crate::backups::{
-    TIMEOUT, ctl, directory, done, has_backup, in_directory, moment, refused, restored, shell, size_of_run,
-    start_with,
+    TIMEOUT, backed_up, ctl, directory, done, drills_on_request, has_backup, in_directory, moment, refused,
+    restored, shell, size_of_run, start_with, unscheduled,
 };
 use crate::requirements::require;
 
@@ -28,41 +33,41 @@ async fn begin(cluster: &Cluster, leader: &ClusterNode, body: &Value) {
     cluster.explain(begun.await).unwrap();
 }
 
+#[tokio::test]
+async fn backups_of_two_members_outlive_restarts_damage_and_kills() {
+    // A killed daemon gets the time to come back as the leader.
+    let spec = Spec::generated(2).dcs(&json!({"failure_timeout": 8}));
+    let (cluster, repository) = backed_up(spec, json!({"drill": drills_on_request()})).await;
+    a_copy_gets_the_limits_and_libraries_that_it_needs(&cluster).await;
+    a_damaged_page_is_an_alarm_and_the_last_good_backup_stays(&cluster, &repository).await;
+    work_that_is_killed_loses_nothing_and_succeeds_the_next_time(&cluster, &repository).await;
+    dumps_are_made_on_a_schedule(&cluster).await;
+}
+
 /// The daemon of the leader is killed at random moments, and in the last rounds its whole host.
 /// `MATRIARCH_BACKUP_KILLS` sets the number of rounds, and `MATRIARCH_BACKUP_FAILOVERS` how many of
 /// them kill the host.
-#[tokio::test]
-async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
-    // A killed daemon gets the time to come back as the leader.
-    let cluster = Cluster::in_slot(
-        Spec::generated(2)
-            .dcs(&json!({"failure_timeout": 8}))
-            .own("a cluster keeps the marks and the schedule of its backups"),
-    )
-    .await
-    .unwrap();
-    let repository = directory(&cluster, "backups");
-    start_with(&cluster, &json!({"backup": in_directory(&repository), "drill": {"amcheck": false}})).await;
-    cluster.leader().await.unwrap().sql("create table orders (id int)").await.unwrap();
+async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time(cluster: &Cluster, repository: &Path) {
+    let mut leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    leader.sql("create table orders (id int)").await.unwrap();
     let (rounds, failovers) =
         (size_of_run("MATRIARCH_BACKUP_KILLS", 3), size_of_run("MATRIARCH_BACKUP_FAILOVERS", 1));
-    let mut leader = cluster.leader().await.unwrap();
     for (round, work) in (1..=rounds).zip(["drill", "restore", "full", "accept", "undo"].into_iter().cycle())
     {
-        has_backup(&cluster, leader).await;
+        has_backup(cluster, leader).await;
         leader.sql("insert into orders values (1)").await.unwrap();
         cluster.wait_answer(cluster.others(leader)[0], ROWS, &round.to_string(), TIMEOUT).await.unwrap();
         let (mut later, mut longest) = (None, 4000);
         if matches!(work, "accept" | "undo") {
-            done(&cluster, &["restore", "--to", "latest"]).await;
+            done(cluster, &["restore", "--to", "latest"]).await;
             leader.sql(&format!("create table later{round} as select 7 as id")).await.unwrap();
             (later, longest) = (Some(moment(leader).await), 1500);
             if work == "undo" {
-                done(&cluster, &["restore", "--accept", "--force"]).await;
+                done(cluster, &["restore", "--accept", "--force"]).await;
                 cluster.wait_healthy(TIMEOUT).await.unwrap();
             }
         } else {
-            begin(&cluster, leader, &json!({"work": work, "to": "latest"})).await;
+            begin(cluster, leader, &json!({"work": work, "to": "latest"})).await;
         }
         let (delay, kills_host) =
             (Duration::from_millis(fastrand::u64(..longest)), round + failovers > rounds);
@@ -84,32 +89,32 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time() {
         if later.is_some() {
             cluster.wait_healthy(TIMEOUT).await.unwrap();
             // The restore is done, or has failed.
-            ctl(&cluster, &["operation"]).await;
+            ctl(cluster, &["operation"]).await;
         }
         leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(leader.cell(ROWS).await.unwrap(), round.to_string());
-        has_backup(&cluster, leader).await;
+        has_backup(cluster, leader).await;
         // It fails if no copy was left.
-        ctl(&cluster, &["backup", "discard"]).await;
+        ctl(cluster, &["backup", "discard"]).await;
         match (work, later) {
             (_, Some(later)) => {
-                assert_eq!(restored(&cluster, &["--to", &later], &format!("table later{round}")).await, "7");
+                assert_eq!(restored(cluster, &["--to", &later], &format!("table later{round}")).await, "7");
             }
             ("restore", _) => {
-                assert_eq!(restored(&cluster, &["--to", "latest"], ROWS).await, round.to_string());
+                assert_eq!(restored(cluster, &["--to", "latest"], ROWS).await, round.to_string());
             }
-            ("full", _) => drop(done(&cluster, &["backup", "run"]).await),
-            _ => drop(done(&cluster, &["backup", "drill"]).await),
+            ("full", _) => drop(done(cluster, &["backup", "run"]).await),
+            _ => drop(done(cluster, &["backup", "drill"]).await),
         }
     }
     // A backup without its manifest was interrupted. Its workers may still write, so the next one takes a new folder.
-    let newest = || shell(&repository, "ls -d backup/demo/*F | tail -1");
-    done(&cluster, &["backup", "run"]).await;
+    let newest = || shell(repository, "ls -d backup/demo/*F | tail -1");
+    has_backup(cluster, leader).await;
     let interrupted = newest();
-    shell(&repository, &format!("rm {interrupted}/backup.manifest"));
-    done(&cluster, &["backup", "run"]).await;
+    shell(repository, &format!("rm {interrupted}/backup.manifest"));
+    done(cluster, &["backup", "run"]).await;
     assert_ne!(newest(), interrupted);
-    done(&cluster, &["backup", "verify"]).await;
+    done(cluster, &["backup", "verify"]).await;
     let left = shell(cluster.dir(), "find . -path '*.backup/*' -name PG_VERSION");
     assert_eq!(left, "", "copies are left");
 }
@@ -183,16 +188,8 @@ async fn a_promotion_uses_the_archive_and_does_not_wait_for_it() {
 }
 
 /// A program in the place of pgBackRest cuts off the manifest of each new backup.
-#[tokio::test]
-async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
-            .await
-            .unwrap();
-    let (repository, bin, node) =
-        (directory(&cluster, "backups"), directory(&cluster, "cut"), &cluster.nodes[0]);
-    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
-    has_backup(&cluster, node).await;
+pub async fn a_backup_whose_manifest_cannot_be_read_does_not_count(cluster: &Cluster, repository: &Path) {
+    let (bin, node) = (directory(cluster, "cut"), &cluster.nodes[0]);
     let script = format!(
         "#!/bin/sh\n{} \"$@\" || exit\ncase \"$*\" in *--type=full*)\n\
          truncate -s 2000 $(ls -d {}/backup/demo/*F | tail -1)/backup.manifest*;; esac\n",
@@ -201,22 +198,17 @@ async fn a_backup_whose_manifest_cannot_be_read_does_not_count() {
     );
     std::fs::write(bin.join("script"), script).unwrap();
     shell(&bin, "install script pgbackrest");
-    node.stop(TIMEOUT).await.unwrap();
+    node.hand_over(TIMEOUT).await.unwrap();
     let path = ("PATH".to_owned(), format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()));
     node.start_with(&[node.file().display().to_string()], &[path]).unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
-    has_backup(&cluster, node).await;
-    refused(&cluster, &["backup", "run"], "the manifest of the backup").await;
+    has_backup(cluster, node).await;
+    refused(cluster, &["backup", "run"], "the manifest of the backup").await;
 }
 
-/// Each attempt of an asynchronous `archive-push` holds this lock for a moment.
-#[tokio::test]
-async fn the_stanza_waits_for_the_lock_of_the_archive() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
-            .await
-            .unwrap();
-    let (repository, locks) = (directory(&cluster, "backups"), directory(&cluster, "locks"));
+/// Each attempt of an asynchronous `archive-push` holds this lock for a moment. This starts the cluster.
+pub async fn the_stanza_waits_for_the_lock_of_the_archive(cluster: &Cluster, repository: &Path) {
+    let locks = directory(cluster, "locks");
     // The second name is that of newer versions.
     let held = ["archive", "archive-1"].map(|name| {
         let path = locks.join(format!("{}-{name}.lock", cluster.spec.scope));
@@ -225,14 +217,15 @@ async fn the_stanza_waits_for_the_lock_of_the_archive() {
         file.lock().unwrap();
         file
     });
-    let logs = directory(&cluster, "logs");
-    let options = json!({"lock-path": locks, "log-path": logs, "log-level-file": "error"});
-    start_with(&cluster, &json!({"backup": {"repository": repository, "options": options}})).await;
+    let logs = directory(cluster, "logs");
+    let mut backup = unscheduled(repository);
+    backup["options"] = json!({"lock-path": locks, "log-path": logs, "log-level-file": "error"});
+    start_with(cluster, &json!({"backup": backup, "drill": drills_on_request()})).await;
     let has_failed = async || {
         let log = std::fs::read_to_string(logs.join(format!("{}-stanza-create.log", cluster.spec.scope)))?;
         Ok(log.contains("unable to acquire lock").then_some(()))
     };
     cluster.explain(until(TIMEOUT, "a first attempt", has_failed).await).unwrap();
     drop(held);
-    has_backup(&cluster, &cluster.nodes[0]).await;
+    has_backup(cluster, &cluster.nodes[0]).await;
 }

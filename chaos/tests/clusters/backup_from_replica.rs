@@ -4,11 +4,13 @@ use std::path::Path;
 
 use matriarch_chaos::cluster::packages;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_chaos::{Spec, until};
 use serde_json::json;
 
 use crate::backup_drills::doctor;
-use crate::backups::{TIMEOUT, directory, done, has_backup, in_directory, restored, shell, start_with};
+use crate::backups::{
+    TIMEOUT, directory, done, has_backup, newest_label, prepare, restored, shell, start_with, unscheduled,
+};
 use crate::requirements::require;
 
 /// Writes keys, and the program `ssh` into this directory. It starts one `sshd` for each connection, so
@@ -47,15 +49,11 @@ async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     let sshd = require("sshd", packages::find("sshd").ok_or("sshd is missing: install openssh-server"));
     // pgBackRest must find the password on the replica. The copy has rules of its own.
     let rules = ["local all all scram-sha-256", "host all,replication all all scram-sha-256"];
-    let cluster = Cluster::in_slot(
-        Spec::generated(2)
-            .local(&json!({"postgresql": {"pg_hba": rules}}))
-            .own("a cluster keeps the marks and the schedule of its backups"),
-    );
-    let cluster = cluster.await.unwrap();
-    let (repository, ssh) = (directory(&cluster, "backups"), directory(&cluster, "ssh"));
+    let (cluster, repository) =
+        prepare(Spec::generated(2).local(&json!({"postgresql": {"pg_hba": rules}}))).await;
+    let ssh = directory(&cluster, "ssh");
     prepare_ssh(&sshd, &ssh);
-    let mut backup = in_directory(&repository);
+    let mut backup = unscheduled(&repository);
     backup["from_replica"] = json!(true);
     backup["options"]["cmd-ssh"] = json!(ssh.join("ssh"));
     start_with(&cluster, &json!({"backup": backup})).await;
@@ -78,9 +76,8 @@ async fn a_backup_is_read_from_a_replica_or_else_from_the_leader() {
     assert!(text.contains(&format!("read from the standby {}", replica.name)), "{text}");
     let copier = shell(&ssh, "grep -e --process=2 calls");
     assert!(copier.contains(replica.data().to_str().unwrap()), "{copier}");
-    let state = has_backup(&cluster, leader).await;
-    let label = state["backups"].as_array().unwrap().last().unwrap()["label"].as_str().unwrap();
-    assert_eq!(restored(&cluster, &["--backup", label], "select count(*) from orders").await, "42");
+    let label = newest_label(&cluster, leader).await;
+    assert_eq!(restored(&cluster, &["--backup", &label], "select count(*) from orders").await, "42");
 
     shell(&ssh, "touch hold");
     let (text, ()) = tokio::join!(done(&cluster, &["backup", "run"]), async {

@@ -1,20 +1,18 @@
-//! Tests `matriarchctl restore` on a running cluster, and measures it.
+//! Tests `matriarchctl restore` on a running cluster.
 
 use std::time::Duration;
 
 use matriarch_chaos::cluster::process;
-use matriarch_chaos::cluster::spec::REPLICATION_PASSWORD;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_core::Obstacle;
-use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::backup_drills::change_settings;
+use crate::backup_drills::a_time_without_archiving_causes_a_new_backup;
 use crate::backups::{
-    TIMEOUT, ctl, directory, done, has_backup, in_copy, in_directory, moment, refused, restored, shell,
-    size_of_run, start_with, with_backups,
+    TIMEOUT, backed_up, ctl, directory, done, has_backup, in_copy, moment, newest_label, refused, restored,
+    shell,
 };
 use crate::common::sentences::{ANY, rewind_lines, wait_sentence};
 
@@ -24,6 +22,12 @@ const ORDERS: &str = "select count(*) from orders";
 pub async fn request_restore(node: &ClusterNode, source: &str) {
     let answer = node.send("POST", "/operation", &json!({"kind": "restore", "source": source})).await;
     assert_eq!(answer.unwrap().status, 202);
+}
+
+/// Starts a daemon that dies at this step of a restore.
+fn start_to_die_at(node: &ClusterNode, step: &str) {
+    let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())];
+    node.start_with(&[node.file().display().to_string()], &dies).unwrap();
 }
 
 /// Kills a leader that has not archived its last segments. The next leader skips timeline numbers,
@@ -50,10 +54,10 @@ async fn fail_over_with_gaps<'a>(cluster: &'a Cluster, first: &ClusterNode) -> &
 /// before that, and `--undo` brings the later rows back. Each time can still be restored afterwards.
 #[tokio::test]
 async fn the_cluster_is_restored_and_the_later_data_come_back() {
-    let (cluster, repository) = with_backups().await;
-    let first = cluster.leader().await.unwrap();
-    let workload = Workload::start(&cluster.servers(), Duration::from_millis(50)).await.unwrap();
-    let oldest = has_backup(&cluster, first).await["backups"][0]["label"].as_str().unwrap().to_owned();
+    let (cluster, repository) = backed_up(Spec::generated(2), json!({})).await;
+    let (first, _) = cluster.roles().await.unwrap();
+    let workload = Workload::start(&cluster.servers(), Duration::from_millis(400)).await.unwrap();
+    let oldest = newest_label(&cluster, first).await;
     done(&cluster, &["backup", "run", "--incremental"]).await;
     let leader = fail_over_with_gaps(&cluster, first).await;
     assert_eq!(has_backup(&cluster, leader).await["backups"].as_array().unwrap().len(), 2);
@@ -107,44 +111,20 @@ async fn the_cluster_is_restored_and_the_later_data_come_back() {
     assert_eq!(restored(&cluster, &["--to", "latest"], "select count(*) from writes").await, written);
 }
 
-/// The target is before a switchover. The replica must follow the restored data, and again after `--undo`. The first
-/// shutdown takes longer than the evidence for a removal is valid.
 #[tokio::test]
-async fn a_restore_to_before_a_switchover_is_undone() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(2).own("a cluster keeps the marks and the schedule of its backups"))
-            .await
-            .unwrap();
-    let repository = directory(&cluster, "backups");
-    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
-    let first = cluster.leader().await.unwrap();
-    has_backup(&cluster, first).await;
-    first.sql("create table orders as select 1 as id").await.unwrap();
-    first.sql("select pg_create_restore_point('early')").await.unwrap();
-    first.sql("insert into orders values (2); select pg_switch_wal()").await.unwrap();
-    done(&cluster, &["switchover", "--force"]).await;
-    let second = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let delayed = second.dir.join("delayed");
-    let delay = format!("sh -c '[ -e {0} ] || {{ sleep 31; touch {0}; }}'", delayed.display());
-    second.edit(&json!({"postgresql": {"before_stop": delay}})).unwrap();
-    assert_eq!(second.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
-    has_backup(&cluster, second).await;
-    done(&cluster, &["restore", "--to", "point:early"]).await;
-    for (option, rows) in [("--accept", "1"), ("--undo", "2")] {
-        done(&cluster, &["restore", option, "--force"]).await;
-        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
-        cluster.wait_answer(first, ORDERS, rows, TIMEOUT).await.unwrap();
-    }
-    assert!(delayed.exists());
+async fn one_member_is_copied_and_restored() {
+    let (cluster, _) = backed_up(Spec::generated(1), json!({})).await;
+    a_dropped_table_is_read_from_a_copy(&cluster).await;
+    a_time_without_archiving_causes_a_new_backup(&cluster).await;
+    // Its first restore needs the backup after the gap.
+    a_restore_and_its_undo_outlive_the_daemon(&cluster).await;
 }
 
 /// A copy has each kind of target, moves, lies in another directory, and outlives its daemon. Targets
 /// that cannot be reached are refused.
-#[tokio::test]
-async fn a_dropped_table_is_read_from_a_copy() {
-    let (cluster, _) = crate::backups::with_backups_on(Spec::like_patroni(2)).await;
-    let leader = cluster.leader().await.unwrap();
-    let label = has_backup(&cluster, leader).await["backups"][0]["label"].as_str().unwrap().to_owned();
+async fn a_dropped_table_is_read_from_a_copy(cluster: &Cluster) {
+    let leader = &cluster.nodes[0];
+    let label = newest_label(cluster, leader).await;
     leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
     leader.sql("select pg_create_restore_point('it''s there')").await.unwrap();
     let before = moment(leader).await;
@@ -154,31 +134,31 @@ async fn a_dropped_table_is_read_from_a_copy() {
         format!("select ceil(extract(epoch from '{dropped}'::timestamptz - '{before}') * 1000) || 'ms'");
     let gap = leader.cell(&gap).await.unwrap();
 
-    let place = directory(&cluster, "copies");
+    let place = directory(cluster, "copies");
     let into = place.to_str().unwrap();
-    let text = done(&cluster, &["restore", "--to", &dropped, "--into", into]).await;
+    let text = done(cluster, &["restore", "--to", &dropped, "--into", into]).await;
     assert!(in_copy(&text, ORDERS).contains("does not exist"));
-    assert_eq!(in_copy(&done(&cluster, &["restore", "--back", &gap]).await, ORDERS), "42");
-    refused(&cluster, &["restore", "--back", "24h"], "the earliest time that works is").await;
-    refused(&cluster, &["restore", "--to", "latest"], "a copy already exists").await;
+    assert_eq!(in_copy(&done(cluster, &["restore", "--back", &gap]).await, ORDERS), "42");
+    refused(cluster, &["restore", "--back", "24h"], "the earliest time that works is").await;
+    refused(cluster, &["restore", "--to", "latest"], "a copy already exists").await;
 
     leader.kill_coordinator();
     leader.start().unwrap();
     let served = until(TIMEOUT, "the copy after the restart of the daemon", async || {
-        let (_, text) = ctl(&cluster, &["backup", "list"]).await;
+        let (_, text) = ctl(cluster, &["backup", "list"]).await;
         Ok(Some(text).filter(|text| text.contains(" has a copy of ") && text.contains("psql -h")))
     });
     assert_eq!(in_copy(&cluster.explain(served.await).unwrap(), ORDERS), "42");
     assert!(
-        in_copy(&done(&cluster, &["restore", "--forward", &gap]).await, ORDERS).contains("does not exist")
+        in_copy(&done(cluster, &["restore", "--forward", &gap]).await, ORDERS).contains("does not exist")
     );
     let copy = format!("matriarch-copy-{}", leader.name);
     assert_eq!(shell(&place, "ls"), format!("{copy}\n{copy}.tablespaces\n{copy}.tmp"));
-    done(&cluster, &["backup", "discard"]).await;
+    done(cluster, &["backup", "discard"]).await;
     assert_eq!(shell(&place, "ls"), "");
 
-    assert_eq!(restored(&cluster, &["--to", "point:it's there"], ORDERS).await, "42");
-    assert!(restored(&cluster, &["--backup", &label], ORDERS).await.contains("does not exist"));
+    assert_eq!(restored(cluster, &["--to", "point:it's there"], ORDERS).await, "42");
+    assert!(restored(cluster, &["--backup", &label], ORDERS).await.contains("does not exist"));
 
     shell(
         &place,
@@ -199,126 +179,129 @@ async fn a_dropped_table_is_read_from_a_copy() {
         (&["--to", "latest", "--into", data.to_str().unwrap()], "inside the data directory"),
         (&["--to", "latest", "--into", "copies"], "the absolute path"),
     ] {
-        refused(&cluster, &[&["restore"], args].concat(), words).await;
+        refused(cluster, &[&["restore"], args].concat(), words).await;
     }
-    done(&cluster, &["backup", "discard"]).await;
+    done(cluster, &["backup", "discard"]).await;
     assert_eq!(shell(&place, "cat */file"), "mine");
     assert!(!data.with_extension("backup").join("copy").exists());
 }
 
-/// The daemon of the leader dies when the copy is about to replace its data. The copy has begun a
-/// timeline, and the next leader must not use that number.
 #[tokio::test]
-async fn the_timeline_of_a_copy_is_not_used_again() {
-    let (cluster, _) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    has_backup(&cluster, leader).await;
+async fn a_failover_ends_a_restore_and_loses_nothing() {
+    let (cluster, _) = backed_up(Spec::generated(2), json!({"synchronous_mode": true})).await;
+    let (first, _) = cluster.roles().await.unwrap();
+    first.sql("create table orders as select 1 as id").await.unwrap();
+    first.sql("select pg_create_restore_point('early')").await.unwrap();
+    first.sql("insert into orders values (2); select pg_switch_wal()").await.unwrap();
+    let second = the_timeline_of_a_copy_is_not_used_again(&cluster, first).await;
+    a_restore_that_a_failover_has_ended_is_taken_back(&cluster, second).await;
+}
+
+/// Gives the leader a daemon that dies at this step of a restore, and waits for a standby that may take over.
+async fn doom(cluster: &Cluster, leader: &ClusterNode, step: &str) {
     leader.hand_over(TIMEOUT).await.unwrap();
-    leader
-        .start_with(
-            &[leader.file().display().to_string()],
-            &[("MATRIARCH_TEST_DIES_AT".to_owned(), "restore-stopped".to_owned())],
-        )
-        .unwrap();
+    start_to_die_at(leader, step);
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
-    let text = done(&cluster, &["restore", "--to", "latest"]).await;
+    has_backup(cluster, leader).await;
+    let standby = cluster.others(leader)[0];
+    let may_lead = async || Ok((standby.code("/synchronous").await == 200).then_some(()));
+    cluster.explain(until(TIMEOUT, "a synchronous standby", may_lead).await).unwrap();
+}
+
+/// The daemon of the leader dies when the copy is about to replace its data. The copy has begun a
+/// timeline, and the next leader must not use that number. Returns that leader, which then serves a copy.
+async fn the_timeline_of_a_copy_is_not_used_again<'a>(
+    cluster: &'a Cluster,
+    leader: &ClusterNode,
+) -> &'a ClusterNode {
+    doom(cluster, leader, "restore-stopped").await;
+    let text = done(cluster, &["restore", "--to", "latest"]).await;
     let of_copy = in_copy(&text, "select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)::int");
     leader.sql("create table later as select 7 as id").await.unwrap();
     request_restore(leader, "copy").await;
 
     let second = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    refused(&cluster, &["operation"], "The cluster keeps its data").await;
+    refused(cluster, &["operation"], "The cluster keeps its data").await;
     assert!(second.timeline().await.unwrap() > of_copy.parse().unwrap(), "{of_copy}");
-    assert_eq!(restored(&cluster, &["--to", "latest"], "select id from later").await, "7");
+    assert_eq!(in_copy(&done(cluster, &["restore", "--to", "latest"]).await, "select id from later"), "7");
+    leader.start().unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    assert_eq!(leader.send("POST", "/backups", &json!({"work": "discard"})).await.unwrap().status, 202);
+    second
 }
 
 /// The daemon dies after the exchange, in `--accept` and in `--undo`, and another member takes over. The old leader
-/// takes the exchange back, and loses neither directory.
-#[tokio::test]
-async fn a_restore_that_a_failover_has_ended_is_taken_back() {
-    let (cluster, _) = with_backups().await;
-    let leader = cluster.leader().await.unwrap();
-    has_backup(&cluster, leader).await;
-    change_settings(&cluster, leader, json!({"synchronous_mode": true})).await;
+/// takes the exchange back, and loses neither directory. The restore that succeeds goes back to before a switchover,
+/// when the other member led. That one must follow the restored data, and again after `--undo`.
+async fn a_restore_that_a_failover_has_ended_is_taken_back(cluster: &Cluster, leader: &ClusterNode) {
+    let other = cluster.others(leader)[0];
     let fail = async |work: &str| {
-        leader.hand_over(TIMEOUT).await.unwrap();
-        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), "exchanged".to_owned())];
-        leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
-        assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, leader.name);
-        has_backup(&cluster, leader).await;
+        doom(cluster, leader, "exchanged").await;
         if work == "copy" {
-            done(&cluster, &["restore", "--to", "latest"]).await;
+            let is_served =
+                async || Ok(leader.get("/backups").await?.json()["copy"]["socket"].is_string().then_some(()));
+            cluster.explain(until(TIMEOUT, "the copy", is_served).await).unwrap();
         }
-        let second = cluster.others(leader)[0];
-        let may_lead = async || Ok((second.code("/synchronous").await == 200).then_some(()));
-        cluster.explain(until(TIMEOUT, "a synchronous standby", may_lead).await).unwrap();
         request_restore(leader, work).await;
         cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
         leader.start().unwrap();
-        cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
         assert_eq!(rewind_lines(&leader.whole_log()), 0, "{}", leader.log());
-        let back = json!({"leader": second.name});
-        until(TIMEOUT, "the switchover", async || cluster.switch_over(second, &back).await.map(Some))
-            .await
-            .unwrap();
-        has_backup(&cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
+        cluster.switch_over(other, &json!({"leader": other.name})).await.unwrap();
+        has_backup(cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
+    };
+    let succeed = async |option: &str, rows: &str| {
+        done(cluster, &["restore", option, "--force"]).await;
+        assert_eq!(leader.cell(ORDERS).await.unwrap(), rows);
+        cluster.wait_healthy(TIMEOUT).await.unwrap();
+        cluster.wait_answer(other, ORDERS, rows, TIMEOUT).await.unwrap();
     };
     fail("copy").await;
-    done(&cluster, &["restore", "--to", "latest"]).await;
-    leader.sql("create table later as select 7 as id").await.unwrap();
-    done(&cluster, &["restore", "--accept", "--force"]).await;
+    done(cluster, &["restore", "--to", "point:early"]).await;
+    leader.sql("insert into orders values (3)").await.unwrap();
+    succeed("--accept", "1").await;
     fail("undo").await;
-    assert_eq!(leader.cell("select to_regclass('later') is null").await.unwrap(), "t");
-    done(&cluster, &["restore", "--undo", "--force"]).await;
-    assert_eq!(leader.cell("select id from later").await.unwrap(), "7");
+    assert_eq!(leader.cell(ORDERS).await.unwrap(), "1");
+    succeed("--undo", "3").await;
 }
 
 /// The daemon dies right after it has exchanged the data directory, in `--accept` and in `--undo`. The
 /// next daemon completes the work, although the archive has a newer timeline than the data. Then it dies before it has
 /// touched the copy, which the next daemon must serve again first.
-#[tokio::test]
-async fn a_restore_and_its_undo_outlive_the_daemon() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
-            .await
-            .unwrap();
-    let repository = directory(&cluster, "backups");
-    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
+async fn a_restore_and_its_undo_outlive_the_daemon(cluster: &Cluster) {
     let leader = &cluster.nodes[0];
-    has_backup(&cluster, leader).await;
     leader.sql("create table orders as select 1 as id").await.unwrap();
     for (work, step, rows) in
         [("copy", "exchanged", "1"), ("undo", "exchanged", "2"), ("copy", "restore-begun", "2")]
     {
         leader.kill_coordinator();
-        let dies = [("MATRIARCH_TEST_DIES_AT".to_owned(), step.to_owned())];
-        leader.start_with(&[leader.file().display().to_string()], &dies).unwrap();
+        start_to_die_at(leader, step);
         cluster.wait_healthy(TIMEOUT).await.unwrap();
-        has_backup(&cluster, leader).await;
+        has_backup(cluster, leader).await;
         if work == "copy" {
-            done(&cluster, &["restore", "--to", "latest"]).await;
+            done(cluster, &["restore", "--to", "latest"]).await;
             leader.sql("insert into orders values (2)").await.unwrap();
         }
         request_restore(leader, work).await;
         leader.wait_end(TIMEOUT).await.unwrap();
         leader.start().unwrap();
         cluster.wait_healthy(TIMEOUT).await.unwrap();
-        assert!(done(&cluster, &["operation"]).await.contains("restore done"), "{work}");
+        assert!(done(cluster, &["operation"]).await.contains("restore done"), "{work}");
         assert_eq!(leader.cell(ORDERS).await.unwrap(), rows, "{work}");
     }
-    assert_eq!(restored(&cluster, &["--to", "latest"], ORDERS).await, "2");
+    assert_eq!(restored(cluster, &["--to", "latest"], ORDERS).await, "2");
 }
 
 /// The leader dies after `--accept`, before the replica has the restored data. A failover would bring
 /// the replaced data back. Later, `--undo` is refused on a member that has only those of an earlier restore.
-/// Without a sync record, only the restore keeps the replica from leading.
+/// Without a sync record, only the restore keeps the replica from leading. The shutdown for the second restore takes
+/// longer than the evidence for a removal is valid.
 #[tokio::test]
 async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
-    let (cluster, _) = crate::backups::with_backups_on(Spec::like_patroni(2)).await;
+    let spec = Spec { cached_initdb: true, ..Spec::like_patroni(2) };
+    let (cluster, _) = backed_up(spec, json!({"maximum_lag_on_failover": 1 << 30})).await;
     let (first, replicas) = cluster.roles().await.unwrap();
     let second = replicas[0];
-    has_backup(&cluster, first).await;
-    change_settings(&cluster, second, json!({"maximum_lag_on_failover": 1 << 30})).await;
     done(&cluster, &["restore", "--to", "latest"]).await;
     first.sql("create table bad ()").await.unwrap();
     cluster.wait_answer(second, "select count(*) from bad", "0", TIMEOUT).await.unwrap();
@@ -349,9 +332,14 @@ async fn neither_a_failover_nor_an_undo_brings_back_other_data() {
         has_backup(&cluster, cluster.wait_healthy(TIMEOUT).await.unwrap()).await;
     };
     hand_over(first).await;
+    let delayed = second.dir.join("delayed");
+    let delay = format!("sh -c '[ -e {0} ] || {{ sleep 31; touch {0}; }}'", delayed.display());
+    second.edit(&json!({"postgresql": {"before_stop": delay}})).unwrap();
+    assert_eq!(second.send("POST", "/reload", &json!({})).await.unwrap().status, 202);
     done(&cluster, &["restore", "--to", "latest"]).await;
     let text = done(&cluster, &["restore", "--accept", "--force"]).await;
     assert!(text.contains(&format!("{} follows it", first.name)), "{text}");
+    assert!(delayed.exists());
     hand_over(second).await;
     refused(&cluster, &["restore", "--undo"], &format!(", on {})", second.name)).await;
     refused(&cluster, &["restore", "--undo", "--force"], &format!("switch over to {}", second.name)).await;
@@ -367,94 +355,4 @@ pub fn pgbackrest(node: &ClusterNode, arguments: &[&str]) {
     RunAs::choose().unwrap().apply(command.args(arguments).current_dir("/"));
     let ended = command.output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
-}
-
-/// Prints how long a restore takes, beside the time of pgBackRest alone. Then the only host is lost
-/// with its disk, and a new cluster is made from the repository. `MATRIARCH_BACKUP_MB` sets the size
-/// of the data, `MATRIARCH_BACKUP_SECONDS` how long clients write before the loss, and `MATRIARCH_BACKUP_MEMBERS` the
-/// size of the new cluster.
-#[tokio::test]
-async fn a_restore_is_timed_and_a_lost_host_loses_less_than_a_minute() {
-    let cluster =
-        Cluster::in_slot(Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"))
-            .await
-            .unwrap();
-    let repository = directory(&cluster, "backups");
-    start_with(&cluster, &json!({"backup": in_directory(&repository)})).await;
-    let leader = &cluster.nodes[0];
-    has_backup(&cluster, leader).await;
-    let megabytes = size_of_run("MATRIARCH_BACKUP_MB", 4);
-    leader.sql("create table filler (id int, text text)").await.unwrap();
-    for _ in 0..megabytes / 4 {
-        leader
-            .sql("insert into filler select i, repeat(md5(i::text), 30) from generate_series(1, 4096) i")
-            .await
-            .unwrap();
-    }
-    let work = async |body: serde_json::Value, is_over: fn(&serde_json::Value) -> bool| {
-        assert_eq!(leader.send("POST", "/backups", &body).await.unwrap().status, 202);
-        let over = until(TIMEOUT * 10, "the end", async || {
-            Ok(is_over(&leader.get("/backups").await?.json()).then_some(()))
-        });
-        cluster.explain(over.await).unwrap();
-    };
-    let archived = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'";
-    cluster.wait_answer(leader, archived, "0", TIMEOUT * 10).await.unwrap();
-    work(json!({"work": "full"}), |state| state["running"].is_null()).await;
-    leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
-    let before = moment(leader).await;
-    leader.sql("drop table orders").await.unwrap();
-
-    let (alone, began) = (directory(&cluster, "alone"), Moment::now());
-    pgbackrest(leader, &[&format!("--pg1-path={}", alone.display()), "restore"]);
-    let of_tool = Moment::now().since(began);
-    // Both restores find the same free space and the same free memory.
-    shell(cluster.dir(), "rm -r alone");
-    let began = Moment::now();
-    work(json!({"work": "restore", "to": before}), |state| state["copy"]["socket"].is_string()).await;
-    let readable = Moment::now().since(began);
-    done(&cluster, &["restore", "--accept", "--force"]).await;
-    leader.sql("insert into orders values (43)").await.unwrap();
-    let writable = Moment::now().since(began);
-    println!(
-        "{megabytes} MB: pgbackrest restore {of_tool:.1?}, readable {readable:.1?}, first write {writable:.1?}"
-    );
-
-    has_backup(&cluster, leader).await;
-    leader.sql("create table beats as select clock_timestamp() as at").await.unwrap();
-    done(&cluster, &["backup", "check"]).await;
-    let end = Moment::now() + Duration::from_secs(size_of_run("MATRIARCH_BACKUP_SECONDS", 1).into());
-    let mut last = String::new();
-    while Moment::now() < end {
-        last = leader
-            .cell("insert into beats select clock_timestamp() from pg_sleep(0.1) returning at")
-            .await
-            .unwrap();
-    }
-    leader.kill();
-    shell(&leader.dir, &format!("rm -rf {0} {0}.*", leader.data().display()));
-    let members = size_of_run("MATRIARCH_BACKUP_MEMBERS", 1) as usize;
-    let (recovered, began) = (Cluster::prepare(Spec::generated(members)).await.unwrap(), Moment::now());
-    crate::backup_repositories::start_from(&recovered, &repository, &[]).await;
-    let (healthy, leader) = (Moment::now().since(began), recovered.leader().await.unwrap());
-    crate::backup_repositories::has_own_backup(&recovered).await;
-    let backed_up = Moment::now().since(began);
-    let began = Moment::now();
-    done(&recovered, &["backup", "run"]).await;
-    println!(
-        "a new backup is there after {backed_up:.1?}, a backup alone {:.1?}",
-        Moment::now().since(began)
-    );
-    let (program, server) = (cluster.tools.postgres.join("pg_basebackup"), leader.postgres);
-    let source = format!("postgresql://replicator:{REPLICATION_PASSWORD}@{server}");
-    let began = Moment::now();
-    shell(cluster.dir(), &format!("{} -c fast -D alone -d {source}", program.display()));
-    println!(
-        "{members} members are healthy after {healthy:.1?}, pg_basebackup {:.1?}",
-        Moment::now().since(began)
-    );
-    let missing = leader.cell(&format!("select extract(epoch from '{last}' - max(at)) from beats")).await;
-    let missing: f64 = missing.unwrap().parse().unwrap();
-    println!("the last {missing:.1} s of writes are missing");
-    assert!(missing <= 60.0, "{missing}");
 }

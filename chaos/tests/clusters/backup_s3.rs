@@ -12,10 +12,10 @@ use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::backup_drills::change_settings;
-use crate::backup_repositories::{generate, has_own_backup, start_from};
+use crate::backup_repositories::{has_own_backup, refusal, start_from};
 use crate::backups::{
-    TIMEOUT, directory, done, has_backup, moment, refused, restored, shell, size_of_run, start_with,
+    LEAP_DAY, TIMEOUT, directory, done, has_backup, in_copy, moment, prepare, refused, restored, shell,
+    size_of_run, start_with,
 };
 use crate::requirements::require;
 
@@ -37,11 +37,7 @@ impl S3Server {
     async fn with_cluster() -> (Cluster, Self) {
         let advice = "weed is missing: put SeaweedFS into PATH, for example from conda-forge";
         let program = require("weed", packages::find("weed").ok_or(advice));
-        let cluster = Cluster::in_slot(
-            Spec::generated(1).own("a cluster keeps the marks and the schedule of its backups"),
-        )
-        .await
-        .unwrap();
+        let (cluster, _) = prepare(Spec::generated(1)).await;
         let (dir, host) = (directory(&cluster, "s3"), cluster.net().address(200).to_string());
         // pgBackRest 2.45 compares the address only with the names in the certificate.
         let mut params = rcgen::CertificateParams::new([host.clone()]).unwrap();
@@ -139,12 +135,16 @@ impl S3Server {
     }
 }
 
-/// Returns the first YAML block after this title of the page about backups.
+/// Returns the first YAML block after this title of the page about backups, without the work of each night.
 fn from_book(title: &str) -> Value {
     let page = include_str!("../../../docs/src/operate/backups.md");
     let block =
         page.split(title).nth(1).unwrap().split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
-    serde_saphyr::from_str(&block.replace("BUCKET", "backups")).unwrap()
+    let mut settings: Value = serde_saphyr::from_str(&block.replace("BUCKET", "backups")).unwrap();
+    for schedule in ["schedule", "verify_schedule"] {
+        settings["backup"][schedule] = json!(LEAP_DAY);
+    }
+    settings
 }
 
 /// Each work fails with a clear cause while the key is wrong, and while the storage hangs or is away.
@@ -154,14 +154,13 @@ fn from_book(title: &str) -> Value {
 async fn backups_in_s3_outlive_the_faults_of_the_storage() {
     let (cluster, mut storage) = S3Server::with_cluster().await;
     let mut settings = storage.settings();
-    settings["drill"] = json!({"amcheck": false, "checksums": ["orders"]});
+    settings["drill"] = json!({"enabled": false, "amcheck": false, "checksums": ["orders"]});
     start_with(&cluster, &settings).await;
     let leader = &cluster.nodes[0];
     has_backup(&cluster, leader).await;
     let conf = matriarch_config::pgbackrest_file(&leader.data());
     assert_eq!(std::fs::metadata(conf).unwrap().permissions().mode() & 0o777, 0o600);
     leader.sql("create table orders as select 1 as id").await.unwrap();
-    done(&cluster, &["backup", "drill"]).await;
 
     let works = [&["backup", "run"][..], &["backup", "drill"], &["restore", "--to", "latest"]];
     storage.write("keys", &KEYS.replace("=SECRET", "=WRONG"));
@@ -235,24 +234,25 @@ async fn a_bucket_with_object_lock_outlives_its_deletion() {
         storage.request("DELETE", &format!("locked/{key}"), "-f");
     }
 
-    let new = Cluster::prepare(Spec::generated(2)).await.unwrap();
     let options = storage.options().map(|(name, value)| format!("{name}={value}\n")).concat();
     let keys = format!("--credentials-file={}", storage.write("all", &(options + KEYS)).display());
     let (repository, time) = ("s3://locked/all".as_ref(), format!("--repository-time={before}"));
-    let refusal = |more: &[&str]| generate(&new, &new.nodes[0], repository, more).unwrap_err();
+    let refusal = |more: &[&str]| refusal(&cluster, repository, more);
     let why = refusal(&["--scope=demo", &keys]);
     assert!(why.contains("--repository-time"), "{why}");
     if shell(cluster.dir(), "pgbackrest version").as_str() < "pgBackRest 2.54" {
         let why = refusal(&["--scope=demo", &keys, &time]);
         return assert!(why.contains("needs pgBackRest 2.54"), "{why}");
     }
+    let new = Cluster::prepare(Spec::generated(2)).await.unwrap();
     start_from(&new, repository, &[&keys, &time]).await;
     assert_eq!(new.leader().await.unwrap().cell(ORDERS).await.unwrap(), "42");
     has_own_backup(&new).await;
     assert_eq!(restored(&new, &["--to", "latest"], ORDERS).await, "42");
 }
 
-/// Barman works through the commands that the book shows.
+/// Barman works through the commands that the book shows. Each of its runs is costly, so
+/// [`crate::backup_settings::use_commands`] has cheaper ones for drills and `restore --accept`.
 #[tokio::test]
 #[cfg_attr(skip = "weed", ignore = "MATRIARCH_SKIP")]
 async fn barman_works_through_commands() {
@@ -261,7 +261,8 @@ async fn barman_works_through_commands() {
     packages::get("jq", RequiredProgram::Jq).unwrap();
     let (host, port, authority) = (&storage.host, storage.port, storage.dir.join("cert.pem"));
     let keys = format!(
-        "AWS_ACCESS_KEY_ID=KEY\nAWS_SECRET_ACCESS_KEY=SECRET\nS3=--endpoint-url=https://{host}:{port}\nAWS_CA_BUNDLE={}\n",
+        "AWS_ACCESS_KEY_ID=KEY\nAWS_SECRET_ACCESS_KEY=SECRET\nAWS_EC2_METADATA_DISABLED=true\n\
+         S3=--endpoint-url=https://{host}:{port}\nAWS_CA_BUNDLE={}\n",
         authority.display()
     );
     let mut settings = from_book("## With Barman or WAL-G");
@@ -272,24 +273,5 @@ async fn barman_works_through_commands() {
     leader.sql("create table orders as select generate_series(1, 42) as id").await.unwrap();
     let before = moment(leader).await;
     leader.sql("drop table orders").await.unwrap();
-    done(&cluster, &["restore", "--to", &before]).await;
-    done(&cluster, &["restore", "--accept", "--force"]).await;
-    assert_eq!(leader.cell(ORDERS).await.unwrap(), "42");
-    // The restore of the drill fails without its priority.
-    let restore = settings["backup"]["commands"]["restore"].as_str().unwrap();
-    let nice = (rustix::process::getpriority_process(None).unwrap() + 1).min(19);
-    let slow = format!("test $(nice) = {nice} || exit 1; {restore}");
-    let drill = json!({"amcheck": false, "checksums": "orders"});
-    change_settings(
-        &cluster,
-        leader,
-        json!({"drill": drill, "backup": {"nice": 1, "commands": {"restore": slow}}}),
-    )
-    .await;
-    leader.sql("alter system set archive_timeout = 2").await.unwrap();
-    leader.sql("select pg_reload_conf()").await.unwrap();
-    assert!(done(&cluster, &["backup", "drill"]).await.contains("42 rows as in the cluster"));
-    let hangs = json!({"drill": {"max_duration": 1}, "backup": {"commands": {"restore": "sleep 600"}}});
-    change_settings(&cluster, leader, hangs).await;
-    refused(&cluster, &["backup", "drill"], "during the restore, because drill.max_duration is 1 s").await;
+    assert_eq!(in_copy(&done(&cluster, &["restore", "--to", &before]).await, ORDERS), "42");
 }

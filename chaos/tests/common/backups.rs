@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use matriarch_chaos::cluster::packages::{self, RequiredProgram};
+use matriarch_chaos::cluster::spec::merge;
 use matriarch_chaos::cluster::user::RunAs;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::{Value, json};
@@ -16,7 +17,11 @@ pub async fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
     let ended = until(TIMEOUT * 3, "the end of other work on the backups", async || {
         let ended = cluster.matriarchctl(args).await?;
         let text = ended.out + &ended.err;
-        Ok((!text.contains("is already running")).then_some((ended.code, text)))
+        if text.contains("is already running") {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            return Ok(None);
+        }
+        Ok(Some((ended.code, text)))
     });
     cluster.explain(ended.await).unwrap()
 }
@@ -72,6 +77,43 @@ pub fn in_directory(repository: &Path) -> Value {
     json!({"repository": repository})
 }
 
+/// A schedule that is due once in four years.
+pub const LEAP_DAY: &str = "0 0 29 2 *";
+
+/// The same without the work of each night, which would disturb a test that runs then.
+pub fn unscheduled(repository: &Path) -> Value {
+    json!({"repository": repository, "schedule": LEAP_DAY, "verify_schedule": LEAP_DAY})
+}
+
+/// The section `drill` for a test that asks for each drill.
+pub fn drills_on_request() -> Value {
+    json!({"enabled": false, "amcheck": false})
+}
+
+/// Gives a cluster WAL segments of 1 MB. Each backup, check and restore ends a segment, and copies it in full.
+pub fn with_small_segments(spec: Spec) -> Spec {
+    let initdb =
+        json!(["data-checksums", {"encoding": "UTF8"}, {"auth": "scram-sha-256"}, {"wal-segsize": "1"}]);
+    spec.local(&json!({"bootstrap": {"initdb": initdb}}))
+}
+
+/// Prepares a cluster with small segments, and the directory for its backups.
+pub async fn prepare(spec: Spec) -> (Cluster, PathBuf) {
+    let spec = with_small_segments(spec).own("a cluster keeps the marks and the schedule of its backups");
+    let cluster = Cluster::in_slot(spec).await.unwrap();
+    let repository = directory(&cluster, "backups");
+    (cluster, repository)
+}
+
+/// Starts such a cluster with further shared settings, and waits for its first backup.
+pub async fn backed_up(spec: Spec, mut settings: Value) -> (Cluster, PathBuf) {
+    let (cluster, repository) = prepare(spec).await;
+    merge(&mut settings, &json!({"backup": unscheduled(&repository)}));
+    start_with(&cluster, &settings).await;
+    has_backup(&cluster, cluster.roles().await.unwrap().0).await;
+    (cluster, repository)
+}
+
 /// A cluster of two nodes that archives into a directory from its first start.
 pub async fn with_backups() -> (Cluster, PathBuf) {
     with_backups_on(Spec::generated(2)).await
@@ -96,6 +138,12 @@ pub async fn has_backup(cluster: &Cluster, node: &ClusterNode) -> Value {
         Ok(Some(state))
     });
     cluster.explain(found.await).unwrap()
+}
+
+/// The label of the newest backup, when nothing runs.
+pub async fn newest_label(cluster: &Cluster, node: &ClusterNode) -> String {
+    let state = has_backup(cluster, node).await;
+    state["backups"].as_array().unwrap().last().unwrap()["label"].as_str().unwrap().to_owned()
 }
 
 /// Returns the present time as a target, in a second after the last commit and backup.
