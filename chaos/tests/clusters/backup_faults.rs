@@ -7,7 +7,7 @@ use std::time::Duration;
 use matriarch_chaos::cluster::disk::{self, FileSystem};
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::user::RunAs;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{Cluster, ClusterNode, Spec, holds_for, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -117,6 +117,28 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time(cluster: &
     done(cluster, &["backup", "verify"]).await;
     let left = shell(cluster.dir(), "find . -path '*.backup/*' -name PG_VERSION");
     assert_eq!(left, "", "copies are left");
+}
+
+/// In strict mode, a server that has crashed lets no clients in until a standby has its WAL. Then it is restarted, which
+/// would end a backup.
+#[tokio::test]
+async fn no_backup_begins_on_a_server_that_is_closed_to_clients() {
+    let (cluster, _) = backed_up(Spec::generated(1), json!({})).await;
+    let leader = &cluster.nodes[0];
+    cluster.patch_config(&json!({"synchronous_mode": true, "synchronous_mode_strict": true})).await.unwrap();
+    let waits = "select current_setting('synchronous_standby_names') <> ''";
+    cluster.wait_answer(leader, waits, "t", TIMEOUT).await.unwrap();
+    process::signal(leader.postmaster().unwrap(), Signal::KILL);
+    let is_closed = "select current_setting('hba_file') like '%.closed-hba' and not pg_is_in_recovery()";
+    cluster.wait_answer(leader, is_closed, "t", TIMEOUT).await.unwrap();
+    let is_refused = async || {
+        let (code, text) = ctl(&cluster, &["backup", "run"]).await;
+        anyhow::ensure!(code == Some(1) && text.contains("does not take writes yet"), "{text}");
+        Ok(true)
+    };
+    cluster.explain(until(TIMEOUT, "a refusal", async || is_refused().await.map(Some)).await).unwrap();
+    // The daemon has a new session by then.
+    cluster.explain(holds_for(Duration::from_secs(5), "the refusal", is_refused).await).unwrap();
 }
 
 /// The storage of the backups is full. The old backup can still be restored, and nothing is missing

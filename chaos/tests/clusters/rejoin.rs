@@ -176,3 +176,20 @@ async fn a_standby_that_is_not_consistent_streams_what_it_lacks() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_eq!(replica.cell("select count(*) from torn").await.unwrap(), "9999");
 }
+
+/// A node without data clones the leader with pg_basebackup, because the cluster already has a
+/// system identifier (P196, P163).
+#[tokio::test]
+async fn a_replica_whose_data_is_gone_is_cloned_again() {
+    let cluster = THREE.lend().await.unwrap();
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let replica = replicas[0];
+    replica.stop(TIMEOUT).await.unwrap();
+    #[allow(clippy::disallowed_methods, reason = "a disk that was replaced: the test plays the operator")]
+    std::fs::rename(replica.data(), replica.dir.join("taken-away")).unwrap();
+    replica.start().unwrap();
+    cluster.wait_streaming(replica, leader, TIMEOUT).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let id = "select system_identifier from pg_control_system()";
+    assert_eq!(replica.cell(id).await.unwrap(), leader.cell(id).await.unwrap());
+}
