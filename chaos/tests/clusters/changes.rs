@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use matriarch_chaos::cluster::spec::merge;
 use matriarch_chaos::{Cluster, Spec, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn a_change_is_applied_or_refused() {
     let own = json!({"postgresql": {"parameters": {"work_mem": "7MB", "max_connections": "77"}}});
     let cluster =
-        Cluster::healthy(Spec::generated(3).local(&own).own("its files have parameters that need a restart"))
+        Cluster::healthy(Spec::generated(2).local(&own).own("its files have parameters that need a restart"))
             .await
             .unwrap();
     a_restart_is_waited_for(&cluster).await;
@@ -45,10 +46,7 @@ async fn a_restart_is_waited_for(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
     assert_eq!(leader.cell("show max_connections").await.unwrap(), "100");
     let (code, said) = ctl(cluster, "edit-config --force --detailed-exit-code -p max_connections=110").await;
-    assert!(
-        code == 4 && said.contains("For max_connections, a restart is needed on n1, n2 and n3"),
-        "{said}"
-    );
+    assert!(code == 4 && said.contains("For max_connections, a restart is needed on n1 and n2"), "{said}");
     for node in &cluster.nodes {
         let flagged = until(TIMEOUT, "the pending restart", async || {
             let status = node.get("/patroni").await?.json();
@@ -60,7 +58,7 @@ async fn a_restart_is_waited_for(cluster: &Cluster) {
     }
     // Restart the leader last. A replica with lower values than the leader restarts automatically
     // (P241).
-    for node in [replicas[0], replicas[1], leader] {
+    for node in [replicas[0], leader] {
         let before = node.cell("select pg_postmaster_start_time()").await.unwrap();
         let answer = node.send("POST", "/restart", &json!({"restart_pending": true})).await.unwrap();
         assert_eq!((answer.status, answer.body.as_str()), (200, "restarted successfully"), "{}", node.name);
@@ -75,39 +73,16 @@ async fn a_restart_is_waited_for(cluster: &Cluster) {
     assert_eq!(still.name, leader.name, "a restart of the leader is not a failover");
 }
 
-async fn each_way_has_a_true_verdict(cluster: &Cluster) {
-    let (file, proposal) = (cluster.dir().join("settings.yml"), cluster.dir().join("proposal.yml"));
-    let (leader, _) = cluster.roles().await.unwrap();
-    let before = settings(cluster).await;
-    let parameter = |name: &str, value: &str| json!({"postgresql": {"parameters": {name: value}}});
-    // Each has a valid part too, which must not be applied.
-    let bad = [
-        (json!({"postgresql": {"parameters": {"wrk_mem": "1MB"}}}), "wrk_mem"),
-        (json!({"postgresql": {"parameters": {"temp_buffers": "much"}}}), "temp_buffers"),
-        (json!({"postgresql": {"parameters": {"work_mem": "9MB"}}}), "the node's file has"),
-        (json!({"postgresql": {"pg_hba": ["local all all reject"]}}), "pg_hba"),
-        (parameter("ssl_cert_file", "/absent.crt"), "ends the built-in TLS"),
-        (parameter("superuser_reserved_connections", "200"), "must be less than"),
-        (parameter("default_table_access_method", "heep"), "heep"),
-        (parameter("plpgsql.variable_conflict", "banana"), "banana"),
-        (parameter("pg_stat_statements.max", "abc"), "pg_stat_statements.max"),
-        (parameter("data_directory", "/srv"), "data_dir"),
-        (
-            json!({"postgresql": {"pg_hba": ["local all all peer", "host all all all md5", "hostssl replication all all cert"]}}),
-            "keeps this member out",
-        ),
-        (json!({"roles": {"a": {"member_of": ["b"]}, "b": {"member_of": ["a"]}}}), "member of itself"),
-        (json!({"postgresql": {"ttl": 20}}), "ttl"),
-        (json!({"temp_buffers": "9MB"}), "postgresql.parameters"),
-        (json!({"synchronous_mod": "on"}), "synchronous_mode"),
-        (json!({"databases": {"maps": {"extensions": ["absent"]}}}), "absent is not installed"),
-        (json!({"roles": {"report": {"member_of": ["nobody"]}}}), "nobody does not exist"),
-    ];
-    for (mut change, words) in bad {
-        matriarch_chaos::cluster::spec::merge(
-            &mut change,
-            &json!({"postgresql": {"parameters": {"geqo": "off"}}}),
-        );
+fn parameter(name: &str, value: &str) -> Value {
+    json!({"postgresql": {"parameters": {name: value}}})
+}
+
+/// Proposes each change in both ways, which must refuse it with these words.
+async fn assert_refused(cluster: &Cluster, changes: impl IntoIterator<Item = (Value, &str)>) {
+    let (proposal, before) = (cluster.dir().join("proposal.yml"), settings(cluster).await);
+    for (mut change, words) in changes {
+        // Each has a valid part too, which must not be applied.
+        merge(&mut change, &parameter("geqo", "off"));
         std::fs::write(&proposal, change.to_string()).unwrap();
         for way in ["edit-config --force --quiet --apply", "settings-file check"] {
             let (code, said) = ctl(cluster, &format!("{way} {}", proposal.display())).await;
@@ -115,12 +90,44 @@ async fn each_way_has_a_true_verdict(cluster: &Cluster) {
         }
         assert_eq!(settings(cluster).await, before, "{change}");
     }
+}
+
+/// The bad changes that one member finds alone. Each member that runs tries each of them with its Postgres.
+fn bad_on_one_member() -> [(Value, &'static str); 14] {
+    [
+        (parameter("wrk_mem", "1MB"), "wrk_mem"),
+        (parameter("temp_buffers", "much"), "temp_buffers"),
+        (parameter("work_mem", "9MB"), "the node's file has"),
+        (parameter("ssl_cert_file", "/absent.crt"), "ends the built-in TLS"),
+        (parameter("superuser_reserved_connections", "200"), "must be less than"),
+        (parameter("default_table_access_method", "heep"), "heep"),
+        (parameter("plpgsql.variable_conflict", "banana"), "banana"),
+        (parameter("pg_stat_statements.max", "abc"), "pg_stat_statements.max"),
+        (parameter("data_directory", "/srv"), "data_dir"),
+        (json!({"roles": {"a": {"member_of": ["b"]}, "b": {"member_of": ["a"]}}}), "member of itself"),
+        (json!({"postgresql": {"ttl": 20}}), "ttl"),
+        (json!({"temp_buffers": "9MB"}), "postgresql.parameters"),
+        (json!({"synchronous_mod": "on"}), "synchronous_mode"),
+        (json!({"databases": {"maps": {"extensions": ["absent"]}}}), "absent is not installed"),
+    ]
+}
+
+async fn each_way_has_a_true_verdict(cluster: &Cluster) {
+    let (file, before) = (cluster.dir().join("settings.yml"), settings(cluster).await);
+    let (leader, _) = cluster.roles().await.unwrap();
+    let certificates = ["local all all peer", "host all all all md5", "hostssl replication all all cert"];
+    let bad = [
+        (json!({"postgresql": {"pg_hba": ["local all all reject"]}}), "pg_hba"),
+        (json!({"postgresql": {"pg_hba": certificates}}), "keeps this member out"),
+        (json!({"roles": {"report": {"member_of": ["nobody"]}}}), "nobody does not exist"),
+    ];
+    assert_refused(cluster, bad).await;
     assert_everywhere(cluster, "geqo", "on").await;
     let (code, said) = ctl(cluster, "edit-config --force -s backup.repository=/usr/backups").await;
     assert!(code == 1 && said.contains("cannot be written"), "{said}");
 
     let (code, said) = ctl(cluster, "edit-config --force -p temp_buffers=9MB").await;
-    assert!(code == 0 && said.contains("Applied on n1, n2 and n3."), "{said}");
+    assert!(code == 0 && said.contains("Applied on n1 and n2."), "{said}");
     assert_everywhere(cluster, "temp_buffers", "9MB").await;
     for (zone, status) in [("Asia/Tokyo", 200), ("Europe/Berln", 400)] {
         assert_eq!(
@@ -198,7 +205,9 @@ async fn a_dead_leader_is_named(cluster: &Cluster) {
     for node in others {
         assert_eq!(node.cell("show temp_buffers").await.unwrap(), "11MB");
     }
+    assert_refused(cluster, bad_on_one_member()).await;
     leader.start().unwrap();
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_everywhere(cluster, "temp_buffers", "11MB").await;
+    assert_everywhere(cluster, "geqo", "on").await;
 }

@@ -9,14 +9,21 @@ use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::backup_drills::change_settings;
-use crate::backups::{TIMEOUT, done, has_backup, refused, with_backups};
+use crate::backups::{TIMEOUT, done, has_backup, refused, with_backups_on};
 
-/// Creates the role `app`, and returns a session of it.
-async fn app(leader: &ClusterNode) -> SqlSession {
+#[tokio::test]
+async fn a_user_gets_no_rights_and_causes_no_failover() {
+    let dcs = json!({"postgresql": {"parameters": {"wal_level": "logical", "max_connections": 40}}});
+    let (cluster, _) = with_backups_on(Spec::generated(2).dcs(&dcs)).await;
     let sql =
         format!("create role app login password '{SUPERUSER_PASSWORD}'; grant all on schema public to app");
-    leader.sql(&sql).await.unwrap();
-    SqlSession::open_as("app", leader.postgres, TIMEOUT).await.unwrap()
+    cluster.roles().await.unwrap().0.sql(&sql).await.unwrap();
+    drills_and_smoke_tests_run_no_function_as_a_superuser(&cluster).await;
+    odd_names_and_a_crowd_of_clients_leave_the_primary_alone(&cluster).await;
+}
+
+async fn app(leader: &ClusterNode) -> anyhow::Result<SqlSession> {
+    SqlSession::open_as("app", leader.postgres, TIMEOUT).await
 }
 
 /// A function that fails if it runs as a superuser, or can become one.
@@ -25,37 +32,35 @@ const TRAP: &str = "create function public.trap(n int) returns int immutable lan
     if (select rolsuper from pg_roles where rolname = current_user) then raise 'it ran as a superuser'; end if; \
     return n; end $$";
 
-#[tokio::test]
-async fn drills_and_smoke_tests_run_no_function_as_a_superuser() {
-    let (cluster, _) = with_backups().await;
+async fn drills_and_smoke_tests_run_no_function_as_a_superuser(cluster: &Cluster) {
     let (leader, _) = cluster.roles().await.unwrap();
-    has_backup(&cluster, leader).await;
+    has_backup(cluster, leader).await;
     let objects = "create table items (n int); insert into items values (1); \
         create index on items (n) where n > public.trap(0); create view shown as select public.trap(n) from items";
     let twin = "create function public.quote_ident(name) returns text language sql \
         as 'select public.trap(0); select pg_catalog.quote_ident($1::text)'";
-    app(leader).await.rows(&format!("{TRAP}; {objects}; {twin}"), TIMEOUT).await.unwrap();
-    done(&cluster, &["restore", "--to", "latest", "--table", "items"]).await;
+    app(leader).await.unwrap().rows(&format!("{TRAP}; {objects}; {twin}"), TIMEOUT).await.unwrap();
+    done(cluster, &["restore", "--to", "latest", "--table", "items"]).await;
     let queries = json!({"select * from shown": "1"});
     let drill = json!({"amcheck": false, "checksums": ["items"], "queries": queries});
-    change_settings(&cluster, leader, json!({"drill": drill})).await;
-    done(&cluster, &["backup", "drill"]).await;
-    change_settings(&cluster, leader, json!({"drill": {"row_counts": ["shown"]}})).await;
-    refused(&cluster, &["backup", "drill"], "it is a view").await;
+    change_settings(cluster, leader, json!({"drill": drill})).await;
+    done(cluster, &["backup", "drill"]).await;
+    change_settings(cluster, leader, json!({"drill": {"row_counts": ["shown"]}})).await;
+    refused(cluster, &["backup", "drill"], "it is a view").await;
     let public = matriarch_chaos::cluster::http::raw(leader.rest, b"GET /backups HTTP/1.0\r\n\r\n").await;
     let public = String::from_utf8(public.unwrap()).unwrap();
     assert!(public.contains("shown cannot be read") && !public.contains("it is a view"), "{public}");
 
     change_settings(
-        &cluster,
+        cluster,
         leader,
         json!({"matriarch": {"smoke_test": {"sql": "select trap = 1 from shown"}}}),
     )
     .await;
-    refused(&cluster, &["switchover", "--force"], "grant this right to matriarch_check").await;
+    refused(cluster, &["switchover", "--force"], "grant this right to matriarch_check").await;
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     leader.sql("grant select on shown to matriarch_check").await.unwrap();
-    done(&cluster, &["switchover", "--force"]).await;
+    done(cluster, &["switchover", "--force"]).await;
 }
 
 /// Fails unless each health check of the primary passes during `disturbance`.
@@ -69,19 +74,11 @@ async fn stays_primary(cluster: &Cluster, leader: &ClusterNode, disturbance: imp
     tokio::select! { () = checks => {}, () = disturbance => {} }
 }
 
-#[tokio::test]
-async fn odd_names_and_a_crowd_of_clients_leave_the_primary_alone() {
-    let dcs = json!({"postgresql": {"parameters": {"wal_level": "logical", "max_connections": 100}}});
-    let cluster =
-        Cluster::healthy(Spec::generated(2).dcs(&dcs).own("wal_level and max_connections need a restart"))
-            .await
-            .unwrap();
-    let (leader, _) = cluster.roles().await.unwrap();
-    app(leader).await;
-    stays_primary(&cluster, leader, async {
+async fn odd_names_and_a_crowd_of_clients_leave_the_primary_alone(cluster: &Cluster) {
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    stays_primary(cluster, leader, async {
         for _ in 0..3 {
-            let sessions =
-                join_all((0..130).map(|_| SqlSession::open_as("app", leader.postgres, TIMEOUT))).await;
+            let sessions = join_all((0..55).map(|_| app(leader))).await;
             assert!(sessions.iter().any(Result::is_err) && sessions.iter().any(Result::is_ok));
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -108,5 +105,5 @@ async fn odd_names_and_a_crowd_of_clients_leave_the_primary_alone() {
     let slots = "select count(*) from pg_replication_slots where slot_name = 'feed'";
     cluster.wait_answer(leader, slots, "1", TIMEOUT).await.unwrap();
     psql("alter database shop rename to \"bücher\"");
-    stays_primary(&cluster, leader, tokio::time::sleep(cluster.ttl() * 3 / 2)).await;
+    stays_primary(cluster, leader, tokio::time::sleep(cluster.ttl() * 3 / 2)).await;
 }

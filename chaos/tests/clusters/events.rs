@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -12,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::approvals::{ALICE, BOB, call, users, waiting};
+use crate::common::sentences::RELOADED;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -46,15 +48,24 @@ pub async fn event(cluster: &Cluster, node: &ClusterNode, kind: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members send events from their start"))
-        .await
-        .unwrap();
-    cluster.nodes.iter().for_each(listen);
-    cluster.nodes[0].start().unwrap();
-    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    cluster.nodes[1..].iter().for_each(|node| node.start().unwrap());
+async fn events_reach_the_webhook_and_the_command() {
+    let spec = Spec::like_patroni(3).local(&users()).own("its members send events from their start");
+    let cluster = Cluster::in_slot(spec).await.unwrap();
+    a_webhook_gets_what_waits_for_a_person_and_a_switchover(&cluster).await;
+    a_failover_is_told_although_the_daemon_is_killed_before_it_could(&cluster).await;
+}
+
+async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could(cluster: &Cluster) {
     let first = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    for node in cluster.others(first) {
+        let reloads = || node.log().matches(RELOADED).count();
+        let before = reloads();
+        listen(node);
+        node.edit(&json!({"matriarch": {"event_webhook": null}})).unwrap();
+        node.signal(Signal::HUP);
+        let has_reloaded = async || Ok((reloads() > before).then_some(()));
+        cluster.explain(until(TIMEOUT, "the new command", has_reloaded).await).unwrap();
+    }
     cluster.nodes.iter().for_each(|node| std::fs::write(node.dir.join("refuse"), "").unwrap());
     first.kill();
     let second = cluster.wait_leader(&[&first.name], TIMEOUT).await.unwrap();
@@ -67,7 +78,7 @@ async fn a_failover_is_told_although_the_daemon_is_killed_before_it_could() {
     std::fs::remove_file(second.dir.join("refuse")).unwrap();
     second.start().unwrap();
 
-    let told = event(&cluster, second, "failover").await;
+    let told = event(cluster, second, "failover").await;
     assert_eq!((&told["from"], &told["to"]), (&json!(first.name), &json!(second.name)), "{told}");
     let reason = told["reason"].as_str().unwrap();
     assert!(reason.contains("lease of") && reason.contains("ran out"), "{told}");
@@ -109,13 +120,8 @@ async fn receive(listener: TcpListener, bodies: mpsc::UnboundedSender<Value>) {
     }
 }
 
-#[tokio::test]
-async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
-    let cluster = Cluster::in_slot(
-        Spec::like_patroni(2).local(&users()).own("its members send events from their start"),
-    )
-    .await
-    .unwrap();
+/// Starts the nodes.
+async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover(cluster: &Cluster) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (bodies, mut received) = mpsc::unbounded_channel();
@@ -131,9 +137,10 @@ async fn a_webhook_gets_what_waits_for_a_person_and_a_switchover() {
     for (node, command) in cluster.nodes.iter().zip([mails, chats]) {
         node.edit(&json!({"matriarch": {"event_command": command, "event_webhook": url}})).unwrap();
     }
+    listen(&cluster.nodes[2]);
     cluster.nodes[0].start().unwrap();
     cluster.wait_leader(&[], TIMEOUT).await.unwrap();
-    cluster.nodes[1].start().unwrap();
+    cluster.nodes[1..].iter().for_each(|node| node.start().unwrap());
     let first = cluster.wait_healthy(TIMEOUT).await.unwrap();
     let mut find = async |is: &dyn Fn(&Value) -> bool| {
         let wait = async {

@@ -272,11 +272,11 @@ async fn with_a_fault(clusters: [&Cluster; 2], command: &[&str], random: &mut fa
 }
 
 /// The standby cluster must get new passwords, because it may be promoted. With `MATRIARCH_TEST_MINUTES`, larger
-/// clusters go on with [`random_rounds`].
+/// clusters go on with [`random_rounds`], and keep all members.
 #[tokio::test]
 async fn new_passwords_reach_the_partner() {
     let minutes = size_of_run("MATRIARCH_TEST_MINUTES", 0);
-    let [in_east, in_west] = if minutes == 0 { [1, 1] } else { [3, 2] };
+    let [in_east, in_west] = if minutes == 0 { [1, 2] } else { [3, 2] };
     let east =
         Cluster::healthy(Spec::generated(in_east).own("it gets a partner or a follower")).await.unwrap();
     let (primary, _) = east.roles().await.unwrap();
@@ -306,26 +306,21 @@ async fn new_passwords_reach_the_partner() {
     });
     east.explain(switches.await).unwrap();
     follows(&east, &west, "with new passwords").await;
-    random_rounds([&west, &east], minutes.into()).await;
+    match minutes {
+        0 => a_removed_host_loses_its_sessions_in_both_clusters(&west, &east).await,
+        _ => random_rounds([&west, &east], minutes.into()).await,
+    }
 }
 
-#[tokio::test]
-async fn a_removed_host_loses_its_sessions_in_both_clusters() {
-    let east = Cluster::healthy(Spec::generated(2).own("it gets a partner or a follower")).await.unwrap();
-    let (primary, standbys) = east.roles().await.unwrap();
-    primary.sql("create table marks (mark text)").await.unwrap();
-    let hosts: Vec<String> = east.servers().iter().map(|server| server.ip().to_string()).collect();
-    let source = json!({"standby_cluster": {"host": hosts.join(","), "port": primary.postgres.port()}});
-    let west = Cluster::start(Spec::generated(1).dcs(&source)).await.unwrap();
-    settled([&east, &west], "created").await;
-    done(&east, &["pair-cluster", "--with", &file(&west)]).await;
+async fn a_removed_host_loses_its_sessions_in_both_clusters(leading: &Cluster, following: &Cluster) {
+    let (primary, standbys) = leading.roles().await.unwrap();
     let done_by_leader = async |command: &[&str]| {
-        let mut program = std::process::Command::new(east.binary("matriarchctl"));
+        let mut program = std::process::Command::new(leading.binary("matriarchctl"));
         program.arg("-c").arg(primary.file()).args(command);
-        east.explain(run(program, TIMEOUT).await).unwrap();
+        leading.explain(run(program, TIMEOUT).await).unwrap();
     };
     let (removed, mut relays, mut open) = (standbys[0], JoinSet::new(), Vec::new());
-    for server in [primary.postgres, west.nodes[0].postgres] {
+    for server in [primary.postgres, following.nodes[0].postgres] {
         // The relay gives the session the address of the removed host.
         let (listener, socket) =
             (TcpListener::bind((server.ip(), 0)).await.unwrap(), TcpSocket::new_v4().unwrap());
@@ -337,10 +332,14 @@ async fn a_removed_host_loses_its_sessions_in_both_clusters() {
         });
         open.push((server, SqlSession::open(relay, TIMEOUT).await.unwrap()));
     }
+    for (server, session) in &open {
+        session.rows("select", TIMEOUT).await.unwrap_or_else(|error| panic!("{server}: {error:#}"));
+    }
     done_by_leader(&["member", "remove", &removed.name, "--force"]).await;
     for (server, session) in open {
         let has_ended = async || Ok(session.client.is_closed().then_some(()));
-        west.explain(until(TIMEOUT, &format!("the end of the session on {server}"), has_ended).await)
+        following
+            .explain(until(TIMEOUT, &format!("the end of the session on {server}"), has_ended).await)
             .unwrap();
     }
 }

@@ -64,15 +64,22 @@ async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
     let before = (Some(leader.name.clone()), leader.postmaster(), leader.pid());
     let now = async || (cluster.leader().await.map(|it| it.name.clone()), leader.postmaster(), leader.pid());
     let workload = Workload::start(&cluster.servers(), Duration::from_millis(200)).await.unwrap();
+    let writes_again = async || {
+        let since = Moment::now();
+        let has_written = async || Ok((workload.acked_since(since) > 1).then_some(()));
+        cluster.explain(until(TIMEOUT, "confirmed writes", has_written).await).unwrap();
+    };
 
     for (service, name) in SERVICES {
         std::fs::write(leader.dir.join(format!("{service}.panic")), "").unwrap();
         let is_named = async || Ok(subjects(leader, "run_service").await?.into_iter().find(|it| it == name));
         cluster.explain(until(TIMEOUT, name, is_named).await).unwrap();
         assert!(list(cluster).await.contains(&format!("run the service \"{name}\"")), "{name}");
-        workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
+        writes_again().await;
         assert_eq!(now().await, before, "{name}");
     }
+    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
+    assert_eq!(now().await, before);
     done(cluster, &["activity"]).await;
 
     // One service blocks all others of its thread.
@@ -85,7 +92,7 @@ async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
     let are_named = async || Ok((subjects(leader, "blocked_services").await?.len() == 2).then_some(()));
     cluster.explain(until(TIMEOUT, "both threads", are_named).await).unwrap();
     tokio::time::sleep(Moment::now().until(end)).await;
-    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
+    writes_again().await;
     assert_eq!(now().await, before);
     assert!(list(cluster).await.contains("the service \"cache warming\" blocks it"));
     assert!(ctl(cluster, &["activity"]).await.1.contains("are blocked"));
@@ -95,7 +102,7 @@ async fn the_primary_stays_while_each_service_panics_and_all_are_blocked() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     second.kill();
     let third = cluster.wait_leader(&[&second.name], TIMEOUT).await.unwrap();
-    workload.wait_acks_after(Moment::now(), TIMEOUT).await.unwrap();
+    writes_again().await;
     let verdict = workload.verdict(third.postgres).await.unwrap();
     assert!(verdict.lost.is_empty(), "{verdict:?}");
 

@@ -51,15 +51,16 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
         "standby_cluster": {
             "host": hosts.join(","), "port": primary.postgres.port(), "primary_slot_name": "site",
             "restore_command": "/bin/false", "recovery_min_apply_delay": "100ms",
+            "create_replica_methods": ["fails", "copies"],
         },
         "slots": {"here": {"type": "physical", "cluster_type": "standby"}, "there": {"type": "physical", "cluster_type": "primary"},
             "feed": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
     });
+    let spec = Spec { scope: "site".into(), ..Spec::like_patroni(2) };
     let site =
-        Cluster::start(Spec { scope: "site".into(), ..Spec::like_patroni(2) }.dcs(&dcs)).await.unwrap();
-    let leader = standby_leader(&site, "").await;
+        Cluster::in_slot(spec.dcs(&dcs).own("it tests the bootstrap of a standby cluster")).await.unwrap();
+    let leader = a_site_is_made_by_the_methods_of_its_settings(&site, &main, &hosts.join(",")).await;
     let follower = site.others(leader)[0];
-    site.wait_streaming(follower, leader, TIMEOUT).await.unwrap();
     assert_eq!(leader.cell("select id from kept").await.unwrap(), "1");
     let info = leader.cell("show primary_conninfo").await.unwrap();
     assert!(info.contains(&hosts.join(",")) && info.contains("target_session_attrs=read-write"), "{info}");
@@ -155,26 +156,19 @@ async fn a_site_is_made_from_another_one_and_they_change_places() {
     assert_eq!(role["role"], "standby_leader", "{role}");
 }
 
-/// The members of a standby cluster are made by the methods that `standby_cluster` names, in this
-/// order. The first member gets the address of the other cluster (P203).
-#[tokio::test]
-async fn a_site_is_made_by_the_methods_of_its_settings() {
-    let main = Cluster::healthy(Spec::like_patroni(1).own("it tests the bootstrap of a standby cluster"))
-        .await
-        .unwrap();
-    let primary = &main.nodes[0];
-    let dcs = json!({"standby_cluster": {
-        "host": primary.postgres.ip().to_string(), "port": primary.postgres.port(),
-        "create_replica_methods": ["fails", "copies"],
-    }});
-    let spec = Spec { scope: "site".into(), ..Spec::like_patroni(2) };
-    let site =
-        Cluster::in_slot(spec.dcs(&dcs).own("it tests the bootstrap of a standby cluster")).await.unwrap();
+/// Starts the members of a standby cluster. They are made by the methods that `standby_cluster` names, in this order.
+/// The first member gets the addresses of the other cluster (P203). Returns that member.
+async fn a_site_is_made_by_the_methods_of_its_settings<'a>(
+    site: &'a Cluster,
+    main: &Cluster,
+    hosts: &str,
+) -> &'a ClusterNode {
+    let (primary, _) = main.roles().await.unwrap();
     let said = |node: &ClusterNode| node.dir.join("said.txt");
     for node in &site.nodes {
         let data = node.dir.join("data");
         let half = format!("mkdir {0}\necho 15 > {0}/PG_VERSION\nexit 1", data.display());
-        let copy = backup_of(&main, primary, &data);
+        let copy = backup_of(main, primary, &data);
         let copies = format!("echo \"$@\" > {}\n{copy} -X stream", said(node).display());
         node.edit(&json!({"postgresql": {
             "fails": {"command": script(node, "fails.sh", &half)},
@@ -183,13 +177,14 @@ async fn a_site_is_made_by_the_methods_of_its_settings() {
         .unwrap();
         node.start().unwrap();
     }
-    let leader = standby_leader(&site, "").await;
+    let leader = standby_leader(site, "").await;
     let follower = site.others(leader)[0];
-    site.explain(site.wait_streaming(follower, leader, TIMEOUT).await).unwrap();
-    for (node, from) in [(leader, primary), (follower, leader)] {
+    site.wait_streaming(follower, leader, TIMEOUT).await.unwrap();
+    for (node, from) in [(leader, hosts), (follower, &leader.postgres.ip().to_string())] {
         site.wait_log(node, "replica has been created using copies", TIMEOUT).await.unwrap();
         let given = std::fs::read_to_string(said(node)).unwrap();
-        let address = format!("host={} port={}", from.postgres.ip(), from.postgres.port());
+        let address = format!("host={from} port={}", primary.postgres.port());
         assert!(given.contains("--role=replica") && given.contains(&address), "{given}");
     }
+    leader
 }

@@ -345,14 +345,15 @@ async fn each_fault_is_seen_on_the_status_page_and_repaired_by_its_commands() {
     setup::pgbackrest().unwrap();
     require("volumes", disk::works());
     let volumes = Some(FileSystem::Ext4);
-    let spec = Spec { volumes, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": true}));
+    let spec =
+        Spec { volumes, cached_initdb: true, ..Spec::like_patroni(3) }.dcs(&json!({"failsafe_mode": true}));
     let cluster = Cluster::in_slot(spec.own("it has volumes and backups")).await.unwrap();
     let repository = cluster.dir().join("backups");
     std::fs::create_dir(&repository).unwrap();
     RunAs::choose().unwrap().own(&repository).unwrap();
     let backup = json!({"repository": repository, "nice": 0});
     for node in &cluster.nodes {
-        node.edit(&json!({"bootstrap": {"dcs": {"backup": backup}}})).unwrap();
+        node.edit(&json!({"bootstrap": {"dcs": {"backup": backup, "drill": {"enabled": false}}}})).unwrap();
         node.start().unwrap();
     }
     let mut browser = browser("symptoms.py", &[]).await;
