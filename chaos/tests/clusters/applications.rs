@@ -177,6 +177,9 @@ async fn move_from_sessions_to_transactions<'a>(
     let node = cluster.others(leader)[0];
     let idle = open_session(node).await;
     idle.rows("select", TIMEOUT).await.unwrap();
+    // PgBouncer does not tell a client that Postgres has refused its session. Only this limit ends that wait.
+    let file = node.data().with_extension("pgbouncer").join(format!("to-{}.ini", leader.name));
+    assert!(std::fs::read_to_string(file).unwrap().contains("query_wait_timeout = 15\n"));
     // A switchover that waited for this session would be given up.
     cluster.patch_config(&json!({"pgbouncer": {"on_transaction_timeout": "give_up"}})).await.unwrap();
     cluster.switch_over(leader, &json!({"leader": leader.name})).await.unwrap();

@@ -255,11 +255,15 @@ async fn smoke_test_runs(person: &mut OnCall<'_>) {
 
 async fn table_dropped(person: &mut OnCall<'_>) {
     let (leader, replica, _) = person.reads("A table was dropped").await;
+    leader
+        .sql("create table old_orders () inherits (orders); insert into old_orders values (-9)")
+        .await
+        .unwrap();
     person.sees(replica, "WAL is archived up to").await;
     let now =
         "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS') from pg_sleep(1.1)";
     std::fs::write(person.cluster.dir().join("time"), leader.cell(now).await.unwrap()).unwrap();
-    leader.sql("drop table orders").await.unwrap();
+    leader.sql("drop table orders cascade").await.unwrap();
     let printed = person.runs(replica, "matriarchctl restore --to '2026-12-24 17:45'", "pg_dump").await;
     let fetch = printed.lines().find_map(|line| line.find("pg_dump").and_then(|at| line.get(at..))).unwrap();
     let mut shell = Command::new("sh");
@@ -269,6 +273,8 @@ async fn table_dropped(person: &mut OnCall<'_>) {
     RunAs::choose().unwrap().apply(&mut shell);
     process::run(shell, TIMEOUT).await.unwrap();
     assert_eq!(leader.cell("select max(id) from orders").await.unwrap(), "42");
+    assert_eq!(leader.cell("table old_orders").await.unwrap(), "-9");
+    leader.sql("drop table old_orders").await.unwrap();
     person.runs(replica, "matriarchctl backup discard", "").await;
     let drill = json!({"drill": {"max_size": "1MB"}});
     change_settings(person.cluster, leader, drill).await;
