@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use matriarch_chaos::cluster::sql::SqlSession;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, until};
 use serde_json::{Value, json};
 
-use crate::THREE;
-use crate::sick_leader::{start, suspend};
+use crate::sick_leader::suspend;
+use crate::{THREE, TWO};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -80,16 +80,13 @@ async fn a_restore_command_that_hangs_holds_up_no_failover() {
 #[tokio::test]
 async fn a_restore_command_that_hangs_holds_up_no_rejoin() {
     let recovery = json!({"recovery_conf": {"restore_command": "test ! -e ../hang || sleep 600; exit 1"}});
-    let faulted = start(
-        Spec::generated(2).dcs(&json!({"postgresql": recovery})).own("its archive never answers again"),
-        "quorum",
-    )
-    .await;
-    let cluster = &faulted.cluster;
+    let cluster = TWO.lend_with(&json!({"postgresql": recovery})).await.unwrap();
+    let cluster = cluster.without_clients("the rejoin needs no new WAL");
     let (old, standbys) = cluster.roles().await.unwrap();
     std::fs::write(old.data().join("../hang"), "").unwrap();
     cluster.switch_over(old, &json!({"leader": old.name, "candidate": standbys[0].name})).await.unwrap();
     cluster.wait_healthy(TIMEOUT * 2).await.unwrap();
+    std::fs::remove_file(old.data().join("../hang")).unwrap();
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::LIKE_PATRONI;
+use crate::fencer::lend_pair;
 use crate::requirements::require;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -71,8 +71,7 @@ fn stranger() -> Child {
 #[tokio::test]
 #[cfg_attr(skip = "cgroups", ignore = "MATRIARCH_SKIP")]
 async fn the_fencer_kills_the_control_group_of_an_instance() {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
-    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
+    let cluster = lend_pair().await;
     let old = cluster.roles().await.unwrap().0;
     let group =
         require("cgroups", Delegated::to(old.pid().unwrap()).ok_or("this test needs root and cgroup v2"));
@@ -86,6 +85,7 @@ async fn the_fencer_kills_the_control_group_of_an_instance() {
     });
     cluster.explain(seen.await).unwrap();
     let postmaster = old.postmaster().unwrap();
+    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let mut stranger = stranger();
     let own = format!("postgres-{postmaster}");
     assert_eq!(group.inner(), std::slice::from_ref(&own), "those of earlier servers are removed");

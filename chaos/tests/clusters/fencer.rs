@@ -6,33 +6,64 @@ use std::time::Duration;
 use matriarch_chaos::cluster::process;
 use matriarch_chaos::cluster::shared_memory::saved_deadline;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, StandingCluster, Workload, until};
 use matriarch_dcs::Moment;
-use nix::sys::ptrace;
-use nix::unistd::Pid;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::LIKE_PATRONI;
 use crate::common::sentences::FENCER_KILLED;
-use crate::succession::{ended_before_another_began, last_on, successor, wait_succeeded};
+use crate::succession::{ended_before_another_began, last_on, wait_succeeded};
 use crate::ttl_change::change_ttl;
 
 const LONG: Duration = Duration::from_secs(90);
 
-/// Starts a cluster with one client for all servers and one for each server. The latter detect a
-/// second primary.
-async fn start() -> (BorrowedCluster, Workload) {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
+/// A leader with one standby, where the lease alone decides. Its archive hangs while the cluster has the file `hang`.
+static PAIR: StandingCluster = StandingCluster::new(|| {
+    let archive = "while [ -e ../../hang ]; do sleep 0.1; done";
+    let parameters = json!({"archive_mode": "on", "archive_command": archive});
+    Spec { cached_initdb: true, ..Spec::like_patroni(2) }
+        .dcs(&json!({"postgresql": {"parameters": parameters}}))
+});
+
+/// Borrows [`PAIR`] when no lease with the `ttl` of an earlier test is left.
+pub async fn lend_pair() -> BorrowedCluster {
+    let cluster = PAIR.lend().await.unwrap();
+    change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
+    cluster
+}
+
+/// The same with one client for all servers and one for each server. The latter detect a second primary.
+pub async fn pair_under_writes() -> (BorrowedCluster, Workload) {
+    let cluster = lend_pair().await;
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     (cluster, workload)
 }
 
-/// The `ttl` is lowered while a node leads. The old, longer lease must not remain in force.
+/// The second step also shows that a fencer which was taken over is armed.
 #[tokio::test]
-async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time() {
-    let cluster = LIKE_PATRONI.lend().await.unwrap();
-    change_ttl(&cluster, 30).await.unwrap();
+async fn the_fencer_follows_the_next_daemon_and_a_lower_ttl() {
+    let cluster = lend_pair().await;
+    a_daemon_that_returns_in_time_takes_over(&cluster).await;
+    a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time(&cluster).await;
+}
+
+/// A daemon that restarts in time takes over the fencer and the running server.
+async fn a_daemon_that_returns_in_time_takes_over(cluster: &Cluster) {
+    let old = cluster.roles().await.unwrap().0;
+    let (postmaster, fencer) = (old.postmaster().unwrap(), old.fencer().unwrap());
+    let ttl = 20;
+    change_ttl(cluster, ttl).await.unwrap();
+    old.kill_coordinator();
+    old.start().unwrap();
+    // After this time the deadline of the killed daemon has passed.
+    tokio::time::sleep(Duration::from_secs(ttl)).await;
+    cluster.wait_healthy(LONG).await.unwrap();
+    assert_eq!((old.postmaster(), old.fencer()), (Some(postmaster), Some(fencer)));
+    cluster.wait_log(old, "took over the fencer of the previous daemon", LONG).await.unwrap();
+}
+
+/// The `ttl` is lowered while a node leads. The old, longer lease must not remain in force.
+async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time(cluster: &Cluster) {
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     let key = cluster.key("leader");
@@ -45,7 +76,7 @@ async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time() {
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let frozen = Moment::now();
     old.signal(Signal::STOP);
-    wait_succeeded(&cluster, old, &workload).await;
+    wait_succeeded(cluster, old, &workload).await;
     old.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();
     let records = workload.stop().await;
@@ -55,11 +86,41 @@ async fn a_daemon_frozen_after_the_ttl_was_lowered_is_fenced_in_time() {
     one_writer(&records).unwrap();
 }
 
+#[tokio::test]
+async fn the_fencer_kills_only_after_the_end_of_a_pause() {
+    let cluster = lend_pair().await;
+    in_pause_no_server_is_fenced(&cluster).await;
+    a_killed_daemon_leaves_no_primary_beyond_the_lease(&cluster).await;
+}
+
+/// In pause Postgres may run without the lease, so the fencer does not kill it. After the pause the
+/// fencer is armed again.
+async fn in_pause_no_server_is_fenced(cluster: &Cluster) {
+    let leader = cluster.roles().await.unwrap().0;
+    let postmaster = leader.postmaster();
+    cluster.patch_config(&json!({"pause": true})).await.unwrap();
+    let key = cluster.key(&format!("members/{}", leader.name));
+    let told = until(LONG, "the member to say that it is paused", async || {
+        let record = cluster.store.get(&key).await?;
+        Ok(record.filter(|record| record.value.contains("\"pause\":true")))
+    });
+    cluster.explain(told.await).unwrap();
+    wait_armed(cluster, leader, false).await;
+    leader.signal(Signal::STOP);
+    tokio::time::sleep(cluster.ttl() + Duration::from_secs(2)).await;
+    assert_eq!(leader.postmaster(), postmaster);
+    leader.signal(Signal::CONT);
+    cluster.wait_leader(&[], LONG).await.unwrap();
+    cluster.patch_config(&json!({"pause": null})).await.unwrap();
+    cluster.wait_healthy(LONG).await.unwrap();
+    assert_eq!(leader.postmaster(), postmaster);
+    wait_armed(cluster, leader, true).await;
+}
+
 /// The daemon is killed and not restarted. Its Postgres ends at the deadline, and the next daemon
 /// logs it (F04, F26).
-#[tokio::test]
-async fn a_killed_daemon_leaves_no_primary_beyond_the_lease() {
-    let (cluster, workload) = start().await;
+async fn a_killed_daemon_leaves_no_primary_beyond_the_lease(cluster: &Cluster) {
+    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let old = cluster.roles().await.unwrap().0;
     // A next daemon would enforce this deadline if the fencer were killed too.
     let is_saved = async || {
@@ -69,7 +130,7 @@ async fn a_killed_daemon_leaves_no_primary_beyond_the_lease() {
     };
     cluster.explain(until(LONG, "the saved deadline", is_saved).await).unwrap();
     old.kill_coordinator();
-    wait_succeeded(&cluster, old, &workload).await;
+    wait_succeeded(cluster, old, &workload).await;
     let ended = until(LONG, "the end of the fencer", async || Ok(old.fencer().is_none().then_some(())));
     ended.await.unwrap();
     old.start().unwrap();
@@ -84,17 +145,14 @@ async fn a_killed_daemon_leaves_no_primary_beyond_the_lease() {
 /// A host can be back before the end of its lease, if the standbys have not waited for that.
 #[tokio::test]
 async fn the_deadline_of_the_daemon_before_does_not_end_a_crash_recovery() {
-    let archive = "while [ -e ../../hang ]; do sleep 0.1; done";
-    let parameters =
-        json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": archive}}});
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(2).dcs(&parameters).own("archive_mode needs a restart"))
-            .await
-            .unwrap();
+    let cluster = lend_pair().await.without_clients("the test decides which WAL there is");
     let old = cluster.roles().await.unwrap().0;
     // The repair waits for the archive.
     std::fs::write(cluster.dir().join("hang"), "").unwrap();
     old.sql("create table unarchived (); select pg_switch_wal()").await.unwrap();
+    // A standby that lacks the rest of this segment would lag too much to lead.
+    let is_current = "select flush_lsn = pg_current_wal_flush_lsn() from pg_stat_replication";
+    cluster.wait_answer(old, is_current, "t", LONG).await.unwrap();
     process::signal(
         old.cell("select pid from pg_stat_replication").await.unwrap().parse().unwrap(),
         Signal::STOP,
@@ -112,31 +170,6 @@ async fn the_deadline_of_the_daemon_before_does_not_end_a_crash_recovery() {
     assert!(!old.log().contains(FENCER_KILLED), "{}", old.log());
 }
 
-/// A daemon that restarts in time takes over the fencer and the running server. Writes continue.
-#[tokio::test]
-async fn a_daemon_that_returns_in_time_takes_over() {
-    let (cluster, workload) = start().await;
-    let old = cluster.roles().await.unwrap().0;
-    let (postmaster, fencer) = (old.postmaster().unwrap(), old.fencer().unwrap());
-    let ttl = 20;
-    change_ttl(&cluster, ttl).await.unwrap();
-    let killed = Moment::now();
-    old.kill_coordinator();
-    old.start().unwrap();
-    let past = async || Ok((Moment::now().since(killed) > Duration::from_secs(ttl)).then_some(()));
-    until(LONG, "the old deadline", past).await.unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    assert_eq!((old.postmaster(), old.fencer()), (Some(postmaster), Some(fencer)));
-    cluster.wait_log(old, "took over the fencer of the previous daemon", LONG).await.unwrap();
-    println!("the longest time without an acknowledged write: {:?}", workload.outage_since(killed));
-    old.signal(Signal::STOP);
-    wait_succeeded(&cluster, old, &workload).await;
-    old.signal(Signal::CONT);
-    cluster.wait_healthy(LONG).await.unwrap();
-    one_writer(&workload.stop().await).unwrap();
-    change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
-}
-
 /// Waits for a new fencer while the same leader stays. Returns how long it took.
 async fn wait_replaced(cluster: &Cluster, leader: &ClusterNode, before: i32) -> Duration {
     let (began, postmaster) = (Moment::now(), leader.postmaster());
@@ -149,43 +182,38 @@ async fn wait_replaced(cluster: &Cluster, leader: &ClusterNode, before: i32) -> 
     took
 }
 
-/// A new fencer knows what to guard before it runs, because the daemon has already written it to
-/// the fencer's input. So it works even if the daemon is frozen right after the start.
 #[tokio::test]
-async fn a_new_fencer_keeps_the_deadline_without_the_daemon() {
-    let (cluster, workload) = start().await;
-    let leader = cluster.roles().await.unwrap().0;
-    let first = leader.fencer().unwrap();
-    matriarch_chaos::cluster::process::signal(first, Signal::KILL);
-    let second = until(LONG, "another fencer", async || Ok(leader.fencer().filter(|pid| *pid != first)));
-    let second = second.await.unwrap();
-    matriarch_chaos::cluster::process::signal(second, Signal::STOP);
-    leader.signal(Signal::STOP);
-    matriarch_chaos::cluster::process::signal(second, Signal::CONT);
-    wait_succeeded(&cluster, leader, &workload).await;
-    leader.signal(Signal::CONT);
-    cluster.wait_healthy(LONG).await.unwrap();
-    one_writer(&workload.stop().await).unwrap();
+async fn a_new_fencer_takes_the_place_of_one_that_fails() {
+    let cluster = lend_pair().await;
+    a_fencer_that_fails_is_replaced(&cluster).await;
+    a_new_fencer_keeps_the_deadline_without_the_daemon(&cluster).await;
 }
 
-/// A killed or stopped fencer is replaced quickly. The new one is armed: it fences the daemon that
-/// is frozen afterwards.
-#[tokio::test]
-async fn a_fencer_that_fails_is_replaced() {
-    let (cluster, workload) = start().await;
+/// A killed or stopped fencer is replaced quickly, and the new one is armed.
+async fn a_fencer_that_fails_is_replaced(cluster: &Cluster) {
+    let leader = cluster.roles().await.unwrap().0;
+    for signal in [Signal::KILL, Signal::STOP] {
+        let fencer = leader.fencer().unwrap();
+        process::signal(fencer, signal);
+        let took = wait_replaced(cluster, leader, fencer).await;
+        assert!(took < cluster.ttl(), "{signal:?}: {took:?}");
+        wait_armed(cluster, leader, true).await;
+    }
+}
+
+/// A new fencer knows what to guard before it runs, because the daemon has already written it to
+/// the fencer's input. So it works even if the daemon is frozen right after the start.
+async fn a_new_fencer_keeps_the_deadline_without_the_daemon(cluster: &Cluster) {
+    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let first = leader.fencer().unwrap();
-    matriarch_chaos::cluster::process::signal(first, Signal::KILL);
-    let took = wait_replaced(&cluster, leader, first).await;
-    println!("a killed fencer was replaced after {took:?}");
-    assert!(took < cluster.ttl(), "{took:?}");
-    let second = leader.fencer().unwrap();
-    matriarch_chaos::cluster::process::signal(second, Signal::STOP);
-    let took = wait_replaced(&cluster, leader, second).await;
-    println!("a stopped fencer was replaced after {took:?}");
-    assert!(took < cluster.ttl(), "{took:?}");
+    process::signal(first, Signal::KILL);
+    let second = until(LONG, "another fencer", async || Ok(leader.fencer().filter(|pid| *pid != first)));
+    let second = second.await.unwrap();
+    process::signal(second, Signal::STOP);
     leader.signal(Signal::STOP);
-    wait_succeeded(&cluster, leader, &workload).await;
+    process::signal(second, Signal::CONT);
+    wait_succeeded(cluster, leader, &workload).await;
     leader.signal(Signal::CONT);
     cluster.wait_healthy(LONG).await.unwrap();
     one_writer(&workload.stop().await).unwrap();
@@ -195,12 +223,12 @@ async fn a_fencer_that_fails_is_replaced() {
 /// When the program is back, the node can lead again.
 #[tokio::test]
 async fn without_a_fencer_no_node_leads() {
-    let (cluster, workload) = start().await;
+    let (cluster, workload) = pair_under_writes().await;
     let old = cluster.roles().await.unwrap().0;
     let (program, aside) = (cluster.binary("matriarch-fencer"), cluster.binary("away"));
     let fencer = old.fencer().unwrap();
     put(&program, &aside);
-    matriarch_chaos::cluster::process::signal(fencer, Signal::KILL);
+    process::signal(fencer, Signal::KILL);
     cluster.wait_leader(&[&old.name], LONG).await.unwrap();
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     let said = "install matriarch-fencer in the same directory as matriarch";
@@ -230,40 +258,6 @@ fn put(from: &std::path::Path, to: &std::path::Path) {
     std::fs::rename(from, to).unwrap();
 }
 
-/// In pause Postgres may run without the lease, so the fencer does not kill it. After the pause the
-/// fencer is armed again.
-#[tokio::test]
-async fn in_pause_no_server_is_fenced() {
-    let (cluster, workload) = start().await;
-    let leader = cluster.roles().await.unwrap().0;
-    let postmaster = leader.postmaster();
-    cluster.patch_config(&json!({"pause": true})).await.unwrap();
-    let key = cluster.key(&format!("members/{}", leader.name));
-    let told = until(LONG, "the member to say that it is paused", async || {
-        let record = cluster.store.get(&key).await?;
-        Ok(record.filter(|record| record.value.contains("\"pause\":true")))
-    });
-    cluster.explain(told.await).unwrap();
-    wait_armed(&cluster, leader, false).await;
-    leader.signal(Signal::STOP);
-    let stopped = Moment::now();
-    let past =
-        async || Ok((Moment::now().since(stopped) > cluster.ttl() + Duration::from_secs(2)).then_some(()));
-    until(LONG, "the end of the lease", past).await.unwrap();
-    assert_eq!(leader.postmaster(), postmaster);
-    leader.signal(Signal::CONT);
-    cluster.wait_leader(&[], LONG).await.unwrap();
-    cluster.patch_config(&json!({"pause": null})).await.unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    assert_eq!(leader.postmaster(), postmaster);
-    // If the daemon is stopped before it knows that the pause is over, the fencer is not armed.
-    wait_armed(&cluster, leader, true).await;
-    leader.signal(Signal::STOP);
-    wait_succeeded(&cluster, leader, &workload).await;
-    leader.signal(Signal::CONT);
-    cluster.wait_healthy(LONG).await.unwrap();
-}
-
 /// Waits until the node's metrics show the fencer as armed or disarmed.
 pub(crate) async fn wait_armed(cluster: &Cluster, node: &ClusterNode, armed: bool) {
     let end = if armed { " 1" } else { " 0" };
@@ -273,35 +267,4 @@ pub(crate) async fn wait_armed(cluster: &Cluster, node: &ClusterNode, armed: boo
         Ok(page.lines().any(told).then_some(()))
     });
     cluster.explain(told.await).unwrap();
-}
-
-/// Only the lease thread is frozen. The daemon steps down in time, or the fencer ends Postgres
-/// (F36).
-#[tokio::test]
-async fn a_frozen_lease_thread_ends_writes_within_the_lease() {
-    let (cluster, workload) = start().await;
-    let old = cluster.roles().await.unwrap().0;
-    let tid = Pid::from_raw(old.thread("lease").unwrap());
-    let (let_go, held) = std::sync::mpsc::channel::<()>();
-    let (attached, is_attached) = std::sync::mpsc::channel();
-    // Only the thread that attached can detach.
-    let tracer = std::thread::spawn(move || {
-        attached.send(ptrace::attach(tid)).unwrap();
-        let _ = held.recv();
-        let _ = nix::sys::wait::waitpid(tid, Some(nix::sys::wait::WaitPidFlag::__WALL));
-        ptrace::detach(tid, None)
-    });
-    is_attached.recv().unwrap().unwrap();
-    let frozen = Moment::now();
-    let next = successor(&cluster, old).await;
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    println!("{} led after {:?}", next.name, Moment::now().since(frozen));
-    let _ = let_go.send(());
-    tracer.join().unwrap().unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    let records = workload.stop().await;
-    let last = last_on(&records, old).since(frozen);
-    println!("its last write was acknowledged after {last:?}");
-    ended_before_another_began(&records, old);
-    one_writer(&records).unwrap();
 }

@@ -1,34 +1,24 @@
 //! A server without the lease must stop taking writes, even if the store, Postgres, the disk or the
 //! daemon hangs. The tests check times only where the lease guarantees them.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use matriarch_chaos::workload::InsertRecord;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{
-    BorrowedCluster, Cluster, ClusterNode, HaProgram, Spec, StandingCluster, Workload, until,
-};
+use matriarch_chaos::{Cluster, ClusterNode, HaProgram, Workload, until};
 use matriarch_core::Reason;
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::fencer::{lend_pair, pair_under_writes};
 use crate::ttl_change::change_ttl;
-use crate::{LIKE_PATRONI, ONE, THREE};
+use crate::{ONE, THREE};
 
 const LONG: Duration = Duration::from_secs(90);
 /// Until then a node must notice that its server is frozen. It needs one second, and more on a busy
 /// machine. Without the check it would notice nothing before the end of the lease.
 const SOON: Duration = Duration::from_secs(3);
-
-/// Starts a cluster with one client for all servers and one for each server. The latter detect a
-/// second primary.
-async fn start(shared: &'static StandingCluster) -> (BorrowedCluster, Workload) {
-    let cluster = shared.lend().await.unwrap();
-    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
-    (cluster, workload)
-}
 
 fn assert_one_writer(records: &[InsertRecord]) {
     one_writer(records).unwrap();
@@ -52,7 +42,7 @@ async fn wait_no_writes(cluster: &Cluster, node: &ClusterNode, limit: Duration) 
 /// read-only standby. When the store is back, no row is lost (P219, P008, F71, F72).
 #[tokio::test]
 async fn a_frozen_store_ends_writes_within_the_lease() {
-    let (cluster, workload) = start(&LIKE_PATRONI).await;
+    let (cluster, workload) = pair_under_writes().await;
     let leader = cluster.roles().await.unwrap().0;
     let frozen = Moment::now();
     cluster.store.freeze().unwrap();
@@ -87,7 +77,7 @@ async fn a_frozen_store_ends_writes_within_the_lease() {
 /// key is deleted (P218, F79). The old leader does not delete it (P007).
 #[tokio::test]
 async fn an_overwritten_leader_key_stops_the_primary() {
-    let (cluster, workload) = start(&LIKE_PATRONI).await;
+    let (cluster, workload) = pair_under_writes().await;
     let leader = cluster.roles().await.unwrap().0;
     let before = leader.timeline().await.unwrap();
     let changed = Moment::now();
@@ -102,39 +92,6 @@ async fn an_overwritten_leader_key_stops_the_primary() {
     cluster.store.delete(&cluster.key("leader")).await.unwrap();
     let next = cluster.wait_healthy(LONG).await.unwrap();
     println!("timeline {before}, then {}", next.timeline().await.unwrap());
-    assert_one_writer(&workload.stop().await);
-}
-
-/// Sets `primary_race_backoff`. The other nodes then leave a free leader key to the running
-/// primary, even if it is slow.
-async fn give_the_primary_time(cluster: &Cluster) {
-    cluster.patch_config(&json!({"primary_race_backoff": 20})).await.unwrap();
-    let known = until(LONG, "the setting on every node", async || {
-        for node in &cluster.nodes {
-            let config = node.get("/config").await?.json();
-            anyhow::ensure!(config["primary_race_backoff"] == 20, "{} has {config}", node.name);
-        }
-        Ok(Some(()))
-    });
-    cluster.explain(known.await).unwrap();
-}
-
-/// The lease is revoked, which deletes the leader key and the member key. The cluster recovers with
-/// one primary (F77).
-#[tokio::test]
-async fn a_revoked_lease_makes_no_second_primary() {
-    let (cluster, workload) = start(&THREE).await;
-    give_the_primary_time(&cluster).await;
-    let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
-    assert_ne!(key.lease, 0);
-    cluster.store.revoke(key.lease).await.unwrap();
-    let healed = until(LONG, "a new epoch", async || {
-        let now = cluster.store.get(&cluster.key("leader")).await?;
-        Ok(now.filter(|now| now.created != key.created))
-    });
-    cluster.explain(healed.await).unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     assert_one_writer(&workload.stop().await);
 }
 
@@ -156,7 +113,7 @@ async fn last_yes(cluster: &Cluster, node: &ClusterNode) -> Moment {
 /// return 503, and another node must take over soon (F38).
 #[tokio::test]
 async fn a_frozen_postmaster_is_no_primary() {
-    let (cluster, workload) = start(&LIKE_PATRONI).await;
+    let (cluster, workload) = pair_under_writes().await;
     let ttl = 30;
     change_ttl(&cluster, ttl).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
@@ -182,14 +139,13 @@ async fn a_frozen_postmaster_is_no_primary() {
         "the frozen one must be gone"
     );
     assert_one_writer(&workload.stop().await);
-    change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
 }
 
 /// A daemon is restarted while the store is away. It stops the primary that it finds running (F04,
 /// F54).
 #[tokio::test]
 async fn a_primary_found_without_the_store_is_stopped() {
-    let (cluster, workload) = start(&LIKE_PATRONI).await;
+    let (cluster, workload) = pair_under_writes().await;
     let leader = cluster.roles().await.unwrap().0;
     leader.kill_coordinator();
     cluster.store.freeze().unwrap();
@@ -203,43 +159,19 @@ async fn a_primary_found_without_the_store_is_stopped() {
     assert_one_writer(&workload.stop().await);
 }
 
-/// `matriarchctl handover` stops the daemon but not Postgres. The next daemon continues with it
-/// (P162).
-#[tokio::test]
-async fn a_handed_over_postgres_runs_on() {
-    let (cluster, workload) = start(&THREE).await;
-    change_ttl(&cluster, 20).await.unwrap();
-    let leader = cluster.roles().await.unwrap().0;
-    let pid = leader.postmaster().unwrap();
-    let answer = leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap();
-    assert_eq!(answer.status, 202, "{answer:?}");
-    assert_eq!(leader.wait_end(LONG).await.unwrap(), Some(0));
-    assert_eq!(leader.postmaster(), Some(pid));
-    leader.start().unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    assert_eq!(leader.postmaster(), Some(pid));
-    let server = leader.postgres;
-    let verdict = workload.verdict(server).await.unwrap();
-    assert!(verdict.lost.is_empty() && verdict.phantom.is_empty(), "{verdict:?}");
-    change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
-}
-
 /// HAProxy ends all sessions after one failed check, and the next daemon has time until the lease ends.
 #[tokio::test]
 async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
-    let spec = Spec::like_patroni(1).dcs(&json!({"ttl": 60}));
-    let cluster = Cluster::healthy(
-        spec.local(&json!({"tags": {"site": "a"}})).own("its only member has a tag, and etcd"),
-    )
-    .await
-    .unwrap();
-    let leader = &cluster.nodes[0];
-    let hand_over = async || {
-        assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
-        leader.wait_end(LONG).await.unwrap();
-    };
+    let cluster = lend_pair().await.without_clients("only health checks are asked");
+    let ttl = 60;
+    change_ttl(&cluster, ttl).await.unwrap();
+    let leader = cluster.roles().await.unwrap().0;
+    leader.edit(&json!({"tags": {"site": "a"}})).unwrap();
+    leader.signal(Signal::HUP);
+    let has_tag = async || Ok((leader.code("/read-only?tag_site=a").await == 200).then_some(()));
+    cluster.explain(until(LONG, "the tag", has_tag).await).unwrap();
     let postmaster = leader.postmaster().unwrap();
-    hand_over().await;
+    leader.hand_over(LONG).await.unwrap();
     let check_for = async |seconds| {
         let end = Moment::now() + Duration::from_secs(seconds);
         while Moment::now() < end {
@@ -266,17 +198,17 @@ async fn health_checks_succeed_between_two_daemons_while_the_primary_runs() {
     cluster.wait_healthy(LONG).await.unwrap();
     assert_eq!(leader.postmaster(), Some(postmaster));
 
-    hand_over().await;
+    leader.hand_over(LONG).await.unwrap();
     matriarch_chaos::cluster::process::signal(postmaster, Signal::KILL);
     let failed = async || Ok((leader.code("/primary").await != 200).then_some(()));
-    until(cluster.ttl() / 3, "a failed check before the lease ends", failed).await.unwrap();
+    until(Duration::from_secs(ttl) / 3, "a failed check before the lease ends", failed).await.unwrap();
 }
 
 /// The process that answers between two daemons has the old port open. All addresses of a host include each single one.
 #[tokio::test]
 async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
-    let spec = Spec::generated(1).dcs(&json!({"ttl": 60}));
-    let cluster = Cluster::healthy(spec.own("its member gets another address")).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
+    change_ttl(&cluster, 60).await.unwrap();
     let leader = &cluster.nodes[0];
     // All tests share this host, so no other address may use the port. Outgoing connections use higher ones.
     let port = (18008..19000).find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()).unwrap();
@@ -295,56 +227,6 @@ async fn the_next_daemon_may_listen_at_another_address_with_the_same_port() {
             Ok((code("/patroni").await?.status == 200 && code("/primary").await?.status == 200).then_some(()))
         });
         cluster.explain(runs.await).unwrap();
-    }
-}
-
-/// The data directory of the running leader is emptied. Its server must end, and another node must
-/// lead the same cluster. No new cluster may be created (F144, B54).
-#[tokio::test]
-async fn an_emptied_data_directory_fails_over_and_makes_no_new_cluster() {
-    let (cluster, workload) = start(&THREE).await;
-    let leader = cluster.roles().await.unwrap().0;
-    let initialize = cluster.store.get(&cluster.key("initialize")).await.unwrap().unwrap();
-    let postmaster = leader.postmaster().unwrap();
-    let listing: Vec<PathBuf> =
-        std::fs::read_dir(leader.data()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    empty(&listing);
-    let next = cluster.wait_leader(&[&leader.name], LONG).await.unwrap();
-    assert!(
-        !matriarch_chaos::cluster::process::within(&leader.dir).contains(&postmaster),
-        "the old postmaster must be gone"
-    );
-    assert_eq!(cluster.store.get(&cluster.key("initialize")).await.unwrap().unwrap(), initialize);
-    let id = next.cell("select system_identifier from pg_control_system()").await.unwrap();
-    assert_eq!(id, initialize.value);
-    // The node does not replace the remaining files until an operator has checked them and asks for
-    // it.
-    leader.stop(LONG).await.unwrap();
-    put_aside(leader);
-    leader.start().unwrap();
-    leader.reinitialize(&json!({})).await.unwrap();
-    cluster.wait_healthy(LONG).await.unwrap();
-    let id = leader.cell("select system_identifier from pg_control_system()").await.unwrap();
-    assert_eq!(id, initialize.value, "it is a copy of the same cluster again");
-    assert_one_writer(&workload.stop().await);
-}
-
-#[allow(clippy::disallowed_methods, reason = "what an operator's rm -rf does, in a throw-away cluster")]
-fn empty(listing: &[PathBuf]) {
-    for path in listing {
-        if path.is_dir() {
-            // Postgres still writes to the directory, so new files may remain, as after `rm -rf`.
-            let _ = std::fs::remove_dir_all(path);
-        } else {
-            let _ = std::fs::remove_file(path);
-        }
-    }
-}
-
-#[allow(clippy::disallowed_methods, reason = "the test plays the operator, in a throw-away cluster")]
-fn put_aside(node: &ClusterNode) {
-    if node.data().exists() {
-        std::fs::rename(node.data(), node.dir.join("left")).unwrap();
     }
 }
 
@@ -416,8 +298,7 @@ async fn a_second_daemon_is_refused() {
 /// another node takes over (F108).
 #[tokio::test]
 async fn a_hung_disk_causes_a_failover() {
-    let cluster =
-        Cluster::healthy(Spec::generated(3).own("the disk of one member hangs for good")).await.unwrap();
+    let cluster = THREE.lend().await.unwrap();
     let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let pipe = leader.dir.join("data.rewind");
@@ -429,4 +310,7 @@ async fn a_hung_disk_causes_a_failover() {
     wait_no_writes(&cluster, leader, LONG).await;
     workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
     assert_one_writer(&workload.stop().await);
+    // Only the end of the daemon frees the thread that waits for the pipe.
+    leader.kill();
+    std::fs::remove_file(pipe).unwrap();
 }

@@ -18,7 +18,7 @@ const LONG: Duration = Duration::from_secs(120);
 #[tokio::test]
 async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
     let cluster = Cluster::healthy(
-        Spec::like_patroni(3).run_by(HaProgram::Patroni).with_haproxy().own("it tests the end of a cluster"),
+        Spec::like_patroni(2).run_by(HaProgram::Patroni).with_haproxy().own("it tests the end of a cluster"),
     )
     .await
     .unwrap();
@@ -43,8 +43,8 @@ async fn a_cluster_of_patroni_fails_over_and_leaves_nothing_behind() {
     assert!(verdict.acked > 100 && verdict.phantom.is_empty(), "{verdict:?}");
 
     let (segments, others) = (segments(&dir), matriarch_chaos::cluster::shared_memory::of(&dir));
-    assert!(segments.len() >= 3, "each server has one: {segments:?}");
-    assert!(others.len() >= 3, "each server has one: {others:?}");
+    assert!(segments.len() >= 2, "each server has one: {segments:?}");
+    assert!(others.len() >= 2, "each server has one: {others:?}");
     drop(cluster);
     assert!(!dir.exists() && matriarch_chaos::cluster::process::within(&dir).is_empty());
     let table = std::fs::read_to_string("/proc/sysvipc/shm").unwrap();

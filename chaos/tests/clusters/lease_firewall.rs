@@ -6,24 +6,30 @@ use std::time::Duration;
 use matriarch_chaos::cluster::hosts::{HostKind, netns};
 use matriarch_chaos::cluster::process::signal;
 use matriarch_chaos::workload::verified::one_writer;
-use matriarch_chaos::{Cluster, ClusterNode, Spec, Workload, until};
+use matriarch_chaos::{BorrowedCluster, Cluster, ClusterNode, Spec, Workload, until};
 use matriarch_dcs::Moment;
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::IN_NAMESPACES;
+use crate::common::sentences::RELOADED;
 use crate::requirements::require;
 use crate::succession::{ended_before_another_began, last_on, successor};
+use crate::ttl_change::change_ttl;
 
 const LONG: Duration = Duration::from_secs(90);
 
 /// Each node has a network of its own, and its fencer may write rules.
-async fn start() -> Cluster {
+async fn start() -> BorrowedCluster {
     require("namespaces", netns::works().await);
-    let spec =
-        Spec { hosts: HostKind::Namespaces, ..Spec::generated(3) }.own("its files require the firewall");
-
-    let spec = spec.local(&json!({"matriarch": {"lease_firewall": "required"}}));
-    Cluster::healthy(spec).await.unwrap()
+    let cluster = IN_NAMESPACES.lend().await.unwrap();
+    change_ttl(&cluster, cluster.ttl().as_secs()).await.unwrap();
+    for node in &cluster.nodes {
+        node.edit(&json!({"matriarch": {"lease_firewall": "required"}})).unwrap();
+        node.signal(Signal::HUP);
+        cluster.wait_log(node, RELOADED, LONG).await.unwrap();
+    }
+    cluster
 }
 
 /// F37: the clients of a frozen node lose their sessions before another node takes writes. When it
@@ -64,11 +70,8 @@ async fn the_kernel_ends_the_lease_of_a_frozen_node() {
 async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
     require("namespaces", netns::works().await);
     let spec = Spec::generated(1).with_hosts(HostKind::Namespaces);
-    let cluster = Cluster::healthy(
-        spec.local(&json!({"postgresql": {"use_unix_socket": false}})).own("its only member has no socket"),
-    )
-    .await
-    .unwrap();
+    let file = json!({"postgresql": {"use_unix_socket": false}, "matriarch": {"lease_firewall": "required"}});
+    let cluster = Cluster::healthy(spec.local(&file).own("its only member has no socket")).await.unwrap();
     let node = &cluster.nodes[0];
     let wait_until_open = async |is_open: bool| {
         let what = if is_open { "an open port" } else { "a closed port" };
@@ -91,8 +94,8 @@ async fn the_next_daemon_opens_the_port_that_the_kernel_has_closed() {
 /// Without the permission, a node that requires the firewall does not lead.
 #[tokio::test]
 async fn a_node_without_its_required_firewall_does_not_lead() {
-    let cluster =
-        Cluster::in_slot(Spec::like_patroni(2).own("one member starts with other settings")).await.unwrap();
+    let spec = Spec { cached_initdb: true, ..Spec::like_patroni(2) };
+    let cluster = Cluster::in_slot(spec.own("one member starts with other settings")).await.unwrap();
     let [barred, other] = &cluster.nodes[..] else { panic!("two nodes") };
     barred.edit(&json!({"matriarch": {"lease_firewall": "required"}})).unwrap();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();

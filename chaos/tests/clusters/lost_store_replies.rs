@@ -55,6 +55,7 @@ impl StoreProxy {
     }
 
     fn hold(&self) {
+        self.wires.kept.send_replace(0);
         self.wires.gate.send_modify(|gate| gate.held = true);
     }
 
@@ -142,24 +143,26 @@ async fn pass(node: TcpStream, store: SocketAddr, wires: Arc<ProxyState>) {
     }
 }
 
-/// Starts three nodes, of which the first leads. The node with index `behind` reaches the store
-/// through the proxy.
-async fn start(behind: usize) -> (Cluster, StoreProxy, Workload) {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members reach the store through a relay"))
-        .await
-        .unwrap();
+/// Starts two nodes, of which the first leads. The second reaches the store through the proxy.
+async fn start() -> (Cluster, StoreProxy) {
+    let spec = Spec { cached_initdb: true, ..Spec::like_patroni(2) };
+    let cluster = Cluster::in_slot(spec.own("a member reaches the store through a relay")).await.unwrap();
     let line = StoreProxy::to((cluster.net().front(1), ETCD).into()).await;
     let hosts = [line.address.to_string()];
-    cluster.nodes[behind].edit(&json!({"etcd3": {"hosts": hosts, "use_proxies": true}})).unwrap();
-    // Only the second node may take over.
-    cluster.nodes[2].edit(&json!({"tags": {"nofailover": true}})).unwrap();
+    cluster.nodes[1].edit(&json!({"etcd3": {"hosts": hosts, "use_proxies": true}})).unwrap();
     cluster.nodes[0].start().unwrap();
     cluster.wait_leader(&[], LONG).await.unwrap();
-    cluster.nodes[1..].iter().for_each(|node| node.start().unwrap());
+    cluster.nodes[1].start().unwrap();
     cluster.wait_healthy(LONG).await.unwrap();
-    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
-    workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
-    (cluster, line, workload)
+    (cluster, line)
+}
+
+#[tokio::test]
+async fn lost_and_late_replies_make_no_second_writer() {
+    let (cluster, line) = start().await;
+    a_leader_key_whose_reply_was_lost_is_adopted_later(&cluster, &line).await;
+    cluster.nodes[1].sql("drop table writes").await.unwrap();
+    an_old_answer_does_not_prolong_a_lease(&cluster, &line).await;
 }
 
 async fn leads(cluster: &Cluster, node: &ClusterNode) -> bool {
@@ -169,14 +172,13 @@ async fn leads(cluster: &Cluster, node: &ClusterNode) -> bool {
 
 /// F02: the store gives the leader key to a candidate, but the answer is lost. The candidate takes
 /// no writes until it knows that it is the leader.
-#[tokio::test]
-async fn a_leader_key_whose_reply_was_lost_is_adopted_later() {
-    let (cluster, line, workload) = start(1).await;
+async fn a_leader_key_whose_reply_was_lost_is_adopted_later(cluster: &Cluster, line: &StoreProxy) {
+    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
     let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
     line.hold_after(&cluster.key("leader"));
     first.kill();
     let given =
-        until(LONG, "the lead to be given away", async || Ok(leads(&cluster, second).await.then_some(())));
+        until(LONG, "the lead to be given away", async || Ok(leads(cluster, second).await.then_some(())));
     cluster.explain(given.await).unwrap();
     assert_eq!(second.cell("select pg_is_in_recovery()").await.unwrap(), "t", "it cannot know that it leads");
     line.lose();
@@ -189,10 +191,9 @@ async fn a_leader_key_whose_reply_was_lost_is_adopted_later() {
 
 /// F81: the answer to a lease renewal arrives late, and then the lease is revoked. The renewal
 /// counts from the time of the request, so the leader stops before the lease would have expired.
-#[tokio::test]
-async fn an_old_answer_does_not_prolong_a_lease() {
-    let (cluster, line, workload) = start(0).await;
-    let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
+async fn an_old_answer_does_not_prolong_a_lease(cluster: &Cluster, line: &StoreProxy) {
+    let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
+    let (old, next) = (&cluster.nodes[1], &cluster.nodes[0]);
     let key = cluster.store.get(&cluster.key("leader")).await.unwrap().unwrap();
     line.hold();
     let held = Moment::now();
@@ -204,19 +205,19 @@ async fn an_old_answer_does_not_prolong_a_lease() {
     // On a slow machine the lease has already expired.
     let _ = cluster.store.revoke(key.lease).await;
     let ended = until(LONG, "the end of the old leader's writes", async || {
-        let standby = first.cell("select pg_is_in_recovery()").await;
-        Ok(standby.map_or(first.postmaster().is_none(), |answer| answer == "t").then_some(()))
+        let standby = old.cell("select pg_is_in_recovery()").await;
+        Ok(standby.map_or(old.postmaster().is_none(), |answer| answer == "t").then_some(()))
     });
     cluster.explain(ended.await).unwrap();
-    cluster.explain(cluster.wait_leader(&[&first.name], LONG).await).unwrap();
+    cluster.explain(cluster.wait_leader(&[&old.name], LONG).await).unwrap();
     let records = workload.stop().await;
-    let by_the_first = records.iter().filter(|record| record.server == first.postgres);
+    let by_the_old = records.iter().filter(|record| record.server == old.postgres);
     let last =
-        by_the_first.filter(|record| record.outcome == InsertOutcome::Ok).map(|record| record.sent).max();
+        by_the_old.filter(|record| record.outcome == InsertOutcome::Ok).map(|record| record.sent).max();
     let went_on = last.unwrap().since(held);
     println!("it wrote on for {went_on:?}");
     // Counted from the arrival of the answer, the lease would have lasted half a `ttl` longer.
     assert!(went_on < cluster.ttl() * 5 / 4, "{went_on:?}");
     line.release();
-    assert_eq!(cluster.wait_healthy(LONG).await.unwrap().name, second.name);
+    assert_eq!(cluster.wait_healthy(LONG).await.unwrap().name, next.name);
 }

@@ -147,8 +147,9 @@ async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
     drop(starved);
     keeps_postgres("a slow daemon").await;
 
+    // P162: the next daemon continues with the running Postgres.
     assert_eq!(leader.send("POST", "/matriarch/handover", &json!({})).await.unwrap().status, 202);
-    leader.wait_end(LONG).await.unwrap();
+    assert_eq!(leader.wait_end(LONG).await.unwrap(), Some(0));
     tokio::time::sleep(FAILURE_TIMEOUT * 3).await;
     leader.start().unwrap();
     keeps_postgres("a handover").await;
@@ -171,37 +172,39 @@ async fn a_daemon_that_is_slow_replaced_or_under_attack_keeps_its_postgres() {
     keeps_postgres("a handover with a short ttl").await;
 }
 
-/// No election could follow the kill. The standbys do not know that yet, because their next renewal is much later.
 #[tokio::test]
-async fn postgres_is_not_killed_while_the_store_does_not_answer() {
-    let cluster = start(Spec::like_patroni(3)).await;
-    let leader = cluster.wait_healthy(LONG).await.unwrap();
-    wait_answering(&cluster, leader).await;
-    let postmaster = leader.postmaster();
-    cluster.store.freeze().unwrap();
-    leader.signal(Signal::STOP);
-    tokio::time::sleep(FAILURE_TIMEOUT * 3).await;
-    assert_eq!(leader.postmaster(), postmaster, "{}", cluster.report());
-    leader.signal(Signal::CONT);
-    cluster.store.thaw();
+async fn a_standby_has_postgres_killed_only_if_an_election_can_follow() {
+    let cluster = start(Spec { cached_initdb: true, ..Spec::like_patroni(3) }).await;
+    a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends(&cluster).await;
+    an_answer_is_outdated_when_postgres_runs_again(&cluster).await;
+    restart_daemons_of_standbys(&cluster).await;
+    postgres_is_not_killed_while_the_store_does_not_answer(&cluster).await;
 }
 
-#[tokio::test]
-async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
-    let cluster = start(Spec::like_patroni(3)).await;
+/// A daemon that was frozen as the leader gives no vote, and that alone would prevent a kill. A new daemon votes.
+async fn restart_daemons_of_standbys(cluster: &Cluster) {
+    for standby in cluster.roles().await.unwrap().1 {
+        standby.kill_coordinator();
+        standby.start().unwrap();
+        let follows = async || Ok((standby.code("/replica").await == 200).then_some(()));
+        cluster.explain(until(LONG, "the next daemon", follows).await).unwrap();
+    }
+}
+
+async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends(cluster: &Cluster) {
     // The frozen daemon comes second: until its old lease ends, it gives no vote in failsafe mode.
     for signal in [Signal::KILL, Signal::STOP] {
         let old = cluster.wait_healthy(LONG).await.unwrap();
-        wait_answering(&cluster, old).await;
+        wait_answering(cluster, old).await;
+        old.sql("drop table if exists writes").await.unwrap();
         let workload = Workload::everywhere(&cluster.servers()).await.unwrap();
-        workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
         let injected = Moment::now();
         if signal == Signal::STOP {
             old.signal(signal);
         } else {
             old.kill_coordinator();
         }
-        let next = successor(&cluster, old).await;
+        let next = successor(cluster, old).await;
         let took = Moment::now().since(injected);
         assert_eq!(matriarch_chaos::cluster::process::working_within(&old.data()), Vec::<i32>::new());
         workload.wait_acks_after(Moment::now(), LONG).await.unwrap();
@@ -221,7 +224,6 @@ async fn a_frozen_or_killed_daemon_is_replaced_long_before_its_lease_ends() {
         ended_before_another_began(&records, old);
         one_writer(&records).unwrap();
     }
-    an_answer_is_outdated_when_postgres_runs_again(&cluster).await;
 }
 
 /// The test has Postgres killed, as a standby that is then too slow to delete the key. The daemon wakes
@@ -251,4 +253,17 @@ async fn an_answer_is_outdated_when_postgres_runs_again(cluster: &Cluster) {
     assert!(same_epoch == epoch && written > revision, "{}", leader.log());
     standbys.iter().for_each(|node| node.signal(Signal::CONT));
     assert_eq!(cluster.wait_healthy(LONG).await.unwrap().name, leader.name);
+}
+
+/// No election could follow the kill. The standbys do not know that yet, because their next renewal is much later.
+async fn postgres_is_not_killed_while_the_store_does_not_answer(cluster: &Cluster) {
+    let leader = cluster.wait_healthy(LONG).await.unwrap();
+    wait_answering(cluster, leader).await;
+    let postmaster = leader.postmaster();
+    cluster.store.freeze().unwrap();
+    leader.signal(Signal::STOP);
+    tokio::time::sleep(FAILURE_TIMEOUT * 3).await;
+    assert_eq!(leader.postmaster(), postmaster, "{}", cluster.report());
+    leader.signal(Signal::CONT);
+    cluster.store.thaw();
 }

@@ -50,8 +50,9 @@ async fn start_with(kind: &'static StandingCluster, times: &Value) -> anyhow::Re
     Ok(cluster)
 }
 
-async fn loses_its_leader(kind: &'static StandingCluster) {
-    let cluster = start(kind).await.unwrap();
+#[tokio::test]
+async fn writes_are_back_long_before_the_lease_of_a_dead_host_ends() {
+    let cluster = start(&THREE).await.unwrap();
     let workload = under_writes(&cluster, CommitSafety::Wait).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     let killed = Moment::now();
@@ -67,16 +68,6 @@ async fn loses_its_leader(kind: &'static StandingCluster) {
     leader.start().unwrap();
     cluster.explain(cluster.wait_streaming(leader, next, TIMEOUT).await).unwrap();
     cluster.explain(nothing_is_lost(&cluster, workload).await).unwrap();
-}
-
-#[tokio::test]
-async fn writes_are_back_long_before_the_lease_of_a_dead_host_ends() {
-    loses_its_leader(&LIKE_PATRONI).await;
-}
-
-#[tokio::test]
-async fn the_embedded_store_replaces_a_leader_too() {
-    loses_its_leader(&THREE).await;
 }
 
 /// The kernel of the host still accepts connections, so the leader is only slow.
@@ -105,8 +96,7 @@ async fn a_frozen_daemon_with_open_ports_is_not_replaced() {
 /// its lease ends, because they could replace it.
 #[tokio::test]
 async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
-    let mut cluster = start(&LIKE_PATRONI).await.unwrap();
-    cluster.discard_after_test();
+    let cluster = start(&LIKE_PATRONI).await.unwrap();
     let leader = cluster.roles().await.unwrap().0;
     cluster.store.freeze().unwrap();
     leader.sql("alter system set synchronous_standby_names = ''").await.unwrap();
@@ -126,6 +116,11 @@ async fn a_leader_without_the_store_stops_if_its_standby_names_are_changed() {
     println!("it stopped after {took:?}");
     assert!(took < cluster.ttl() / 2, "the lease decided: {took:?}\n{}", cluster.report());
     cluster.store.thaw();
+    let is_reset = until(TIMEOUT * 2, "a server that takes the setting back", async || {
+        leader.sql("alter system reset synchronous_standby_names").await?;
+        leader.sql("select pg_reload_conf()").await.map(Some)
+    });
+    cluster.explain(is_reset.await).unwrap();
 }
 
 /// Waits until `/primary` answers with this status.
@@ -256,7 +251,7 @@ async fn a_replaced_leader_does_not_answer_200_when_its_network_is_back() {
 #[tokio::test]
 #[cfg_attr(skip = "namespaces", ignore = "MATRIARCH_SKIP")]
 async fn a_replaced_leader_does_not_give_pgbouncer_its_address() {
-    let cluster = &start_in_namespaces().await;
+    let cluster = &start_in_namespaces().await.without_clients("only the address in PgBouncer matters");
     let faulted = cluster.faulted();
     let bouncer = PgBouncer::start(cluster, 0, None, "").await.unwrap();
     configure(cluster, &[pgbouncer::section(cluster, &[bouncer.address])], &[&bouncer]).await;

@@ -45,7 +45,7 @@ async fn a_new_primary_that_fails_its_test_gets_no_client() {
             if let Ok(answer) = matriarch_chaos::cluster::http::get(address, "/primary").await {
                 assert_ne!(answer.status, 200, "{log} lets clients in");
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
     let (code, text) = switch(old, new).await;

@@ -77,78 +77,21 @@ async fn metric(node: &ClusterNode, name: &str) -> f64 {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-/// Only the leader opens its watchdog and pings it. It is disabled in pause and after a clean stop
-/// (P214). If daemon and fencer are frozen, the pings stop, and the watchdog would reset the host
-/// before another node leads (F37).
 #[tokio::test]
-async fn only_a_leader_that_holds_its_lease_pings() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members have a watchdog from their start"))
-        .await
-        .unwrap();
-    let devices: Vec<WatchdogDevice> = cluster.nodes.iter().map(WatchdogDevice::of).collect();
-    cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
-    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
-    let of = |node: &ClusterNode| devices.iter().find(|device| device.path.starts_with(&node.dir)).unwrap();
-    let device = of(leader);
-    device.wait(&cluster, "pings", |text| text.ends_with("111")).await;
-    let ttl = cluster.ttl().as_secs();
-    assert!(device.text().contains(&format!("Ctimeout={}\n", ttl / 2)), "{}", device.text());
-    let activated = format!("activated with {} second timeout, timing slack", ttl / 2);
-    cluster.wait_log(leader, &activated, TIMEOUT).await.unwrap();
-    let timeout = Duration::from_secs_f64(metric(leader, "matriarch_watchdog_timeout_seconds").await);
-    assert_eq!(timeout, Duration::from_secs(ttl / 2));
-    for other in cluster.others(leader) {
-        assert_eq!(of(other).text(), "", "{} does not lead", other.name);
-    }
-
-    cluster.patch_config(&json!({"pause": true})).await.unwrap();
-    device.wait(&cluster, "the end of the watch in pause", |text| text.ends_with('V')).await;
-    device.forget();
-    cluster.patch_config(&json!({"pause": null})).await.unwrap();
-    device.wait(&cluster, "pings after pause", |text| text.ends_with("111")).await;
-
-    // After a clean stop the fencer disables the watchdog, because it has seen the server end.
-    assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
-    device.wait(&cluster, "the end of the watch", |text| text.ends_with('V')).await;
-    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
-    leader.start().unwrap();
-    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
-
-    let device = of(next);
-    device.wait(&cluster, "pings of the next leader", |text| text.ends_with("111")).await;
-    next.signal(Signal::STOP);
-    let fencer = next.fencer().unwrap();
-    matriarch_chaos::cluster::process::signal(fencer, Signal::STOP);
-    let successor = until(TIMEOUT, "a successor", async || {
-        for node in cluster.others(next) {
-            if node.code("/primary").await == 200 {
-                return Ok(Some(Moment::now()));
-            }
-        }
-        Ok(None)
-    });
-    let led = cluster.explain(successor.await).unwrap();
-    let notes = device.notes();
-    let (last, at) = *notes.last().unwrap();
-    assert_eq!(last, b'1', "not switched off: {}", device.text());
-    println!("it would have fired {:?} before the next leader", led.since(at + timeout));
-    assert!(at + timeout < led, "the host would have been reset {:?} too late", (at + timeout).since(led));
-    matriarch_chaos::cluster::process::signal(fencer, Signal::CONT);
-    next.signal(Signal::CONT);
-    device.wait(&cluster, "the end of the watch", |text| text.ends_with('V')).await;
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
+async fn a_required_watchdog_guards_each_leader() {
+    let spec = Spec { cached_initdb: true, ..Spec::like_patroni(3) };
+    let cluster = Cluster::in_slot(spec.own("its members have a watchdog from their start")).await.unwrap();
+    let devices = a_node_without_the_watchdog_it_requires_does_not_lead(&cluster).await;
+    only_a_leader_that_holds_its_lease_pings(&cluster, &devices).await;
 }
 
-/// A node without its required watchdog does not lead and reports the reason (P213).
-#[tokio::test]
-async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
-    let cluster = Cluster::in_slot(Spec::like_patroni(3).own("its members have a watchdog from their start"))
-        .await
-        .unwrap();
+/// A node without its required watchdog does not lead and reports the reason (P213). Starts the nodes, and
+/// returns their devices when the node that has had none leads.
+async fn a_node_without_the_watchdog_it_requires_does_not_lead(cluster: &Cluster) -> Vec<WatchdogDevice> {
     let [barred, rest @ ..] = &cluster.nodes[..] else { panic!("three nodes") };
     let missing = barred.dir.join("missing");
     require(barred, &missing);
-    let _devices: Vec<WatchdogDevice> = rest.iter().map(WatchdogDevice::of).collect();
+    let mut devices: Vec<WatchdogDevice> = rest.iter().map(WatchdogDevice::of).collect();
     cluster.nodes.iter().try_for_each(ClusterNode::start).unwrap();
     let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
     assert_ne!(leader.name, barred.name);
@@ -175,6 +118,8 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
         other.signal(Signal::HUP);
         keeps(other, words).await;
     }
+    let of_other = devices.iter().find(|device| device.path.starts_with(&other.dir)).unwrap();
+    assert_eq!(of_other.text(), "", "{} has never led", other.name);
     // A switchover to this node is refused.
     let asked = json!({"leader": leader.name, "candidate": barred.name});
     assert_eq!(leader.send("POST", "/switchover", &asked).await.unwrap().status, 412);
@@ -193,5 +138,68 @@ async fn a_node_without_the_watchdog_it_requires_does_not_lead() {
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     let asked = json!({"leader": next.name, "candidate": barred.name});
     cluster.switch_over(next, &asked).await.unwrap();
-    device.wait(&cluster, "pings of the new leader", |text| text.ends_with("111")).await;
+    device.wait(cluster, "pings of the new leader", |text| text.ends_with("111")).await;
+    of_other.wait(cluster, "the end of the watch", |text| text.ends_with('V')).await;
+    devices.push(device);
+    devices
+}
+
+/// Only the leader opens its watchdog and pings it. It is disabled in pause and after a clean stop
+/// (P214). If daemon and fencer are frozen, the pings stop, and the watchdog would reset the host
+/// before another node leads (F37).
+async fn only_a_leader_that_holds_its_lease_pings(cluster: &Cluster, devices: &[WatchdogDevice]) {
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    let of = |node: &ClusterNode| devices.iter().find(|device| device.path.starts_with(&node.dir)).unwrap();
+    let device = of(leader);
+    for other in cluster.others(leader) {
+        of(other).forget();
+    }
+    let pings = device.text().len();
+    device.wait(cluster, "pings", |text| text.len() >= pings + 3 && text.ends_with("111")).await;
+    let ttl = cluster.ttl().as_secs();
+    assert!(device.text().contains(&format!("Ctimeout={}\n", ttl / 2)), "{}", device.text());
+    let activated = format!("activated with {} second timeout, timing slack", ttl / 2);
+    cluster.wait_log(leader, &activated, TIMEOUT).await.unwrap();
+    let timeout = Duration::from_secs_f64(metric(leader, "matriarch_watchdog_timeout_seconds").await);
+    assert_eq!(timeout, Duration::from_secs(ttl / 2));
+    for other in cluster.others(leader) {
+        assert_eq!(of(other).text(), "", "{} does not lead", other.name);
+    }
+
+    cluster.patch_config(&json!({"pause": true})).await.unwrap();
+    device.wait(cluster, "the end of the watch in pause", |text| text.ends_with('V')).await;
+    device.forget();
+    cluster.patch_config(&json!({"pause": null})).await.unwrap();
+    device.wait(cluster, "pings after pause", |text| text.ends_with("111")).await;
+
+    // After a clean stop the fencer disables the watchdog, because it has seen the server end.
+    assert_eq!(leader.stop(TIMEOUT).await.unwrap(), Some(0));
+    device.wait(cluster, "the end of the watch", |text| text.ends_with('V')).await;
+    let next = cluster.wait_leader(&[&leader.name], TIMEOUT).await.unwrap();
+    leader.start().unwrap();
+    cluster.wait_streaming(leader, next, TIMEOUT).await.unwrap();
+
+    let device = of(next);
+    device.wait(cluster, "pings of the next leader", |text| text.ends_with("111")).await;
+    next.signal(Signal::STOP);
+    let fencer = next.fencer().unwrap();
+    matriarch_chaos::cluster::process::signal(fencer, Signal::STOP);
+    let successor = until(TIMEOUT, "a successor", async || {
+        for node in cluster.others(next) {
+            if node.code("/primary").await == 200 {
+                return Ok(Some(Moment::now()));
+            }
+        }
+        Ok(None)
+    });
+    let led = cluster.explain(successor.await).unwrap();
+    let notes = device.notes();
+    let (last, at) = *notes.last().unwrap();
+    assert_eq!(last, b'1', "not switched off: {}", device.text());
+    println!("it would have fired {:?} before the next leader", led.since(at + timeout));
+    assert!(at + timeout < led, "the host would have been reset {:?} too late", (at + timeout).since(led));
+    matriarch_chaos::cluster::process::signal(fencer, Signal::CONT);
+    next.signal(Signal::CONT);
+    device.wait(cluster, "the end of the watch", |text| text.ends_with('V')).await;
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
 }
