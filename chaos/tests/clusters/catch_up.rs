@@ -17,7 +17,9 @@ use crate::quarantine::entries;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ROWS: &str = "select count(*) || ' ' || sum(hashtext(t::text)) from t";
 const REPLACED: &str = "damaged pages were replaced";
-const TABLE: &str = "create table t as select id, md5(id::text) as pad from generate_series(1, 200000) as id";
+/// It has 13 MB, so a scan leaves few of its pages in the buffers. Wide rows are cheap to write and to compare.
+const TABLE: &str =
+    "create table t as select id, repeat(md5(id::text), 40) as pad from generate_series(1, 10000) as id";
 
 async fn all_have_the_rows_of_the_leader(cluster: &Cluster) {
     let leader = cluster.explain(cluster.wait_healthy(TIMEOUT).await).unwrap();
@@ -47,7 +49,7 @@ async fn lose_wal(cluster: &Cluster, absent: &ClusterNode, other: &ClusterNode) 
     let needed = leader.cell("select pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
     let removed = until(TIMEOUT, "the removal of the WAL", async || {
         leader
-            .sql("update t set pad = md5(random()::text) where id % 20000 = 0; select pg_switch_wal()")
+            .sql("update t set pad = md5(random()::text) where id % 1000 = 0; select pg_switch_wal()")
             .await?;
         flush(cluster, &[other]).await;
         Ok((!leader.data().join("pg_wal").join(&needed).exists()).then_some(()))
@@ -123,13 +125,18 @@ async fn wait_until_repaired(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
-    let cluster = &Cluster::healthy(Spec::generated(3).own("its members count their repairs for 30 days"))
-        .await
-        .unwrap();
+async fn damaged_pages_are_named_and_repaired_from_good_copies() {
+    let spec = Spec::generated(3).own("its members count their repairs for 30 days");
+    let cluster = &Cluster::healthy(spec).await.unwrap();
+    rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten(cluster).await;
+    a_damaged_page_on_each_member_is_repaired_under_writes(cluster).await;
+}
+
+async fn a_damaged_page_on_each_member_is_repaired_under_writes(cluster: &Cluster) {
     let (first, standbys) = cluster.roles().await.unwrap();
     first.sql(&format!("{TABLE}; create table written (id int)")).await.unwrap();
     first.sql("vacuum freeze t").await.unwrap();
+    flush(cluster, &standbys).await;
     let expected = first.cell(ROWS).await.unwrap();
     assert_eq!(done(cluster, &["verify"]).await.matches("no damage in").count(), 3);
 
@@ -144,7 +151,7 @@ async fn a_damaged_page_on_each_member_is_repaired_under_writes() {
             {
                 confirmed.push(id.to_string());
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
         }
     };
     let repairs = async {
@@ -200,9 +207,7 @@ async fn a_new_copy_of_a_damaged_page_is_repaired(cluster: &Cluster, expected: &
     cluster.wait_answer(standbys[1], ROWS, expected, TIMEOUT).await.unwrap();
 }
 
-#[tokio::test]
-async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten() {
-    let cluster = &Cluster::healthy(Spec::generated(3).own("its commit log stays damaged")).await.unwrap();
+async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten(cluster: &Cluster) {
     let (leader, standbys) = cluster.roles().await.unwrap();
     let mut files = Vec::new();
     for table in ["short", "hole", "emptied"] {
@@ -243,6 +248,9 @@ async fn rows_that_all_members_have_lost_are_named_and_nothing_is_overwritten() 
         assert_eq!(entries(node, "pages").await.unwrap(), Vec::<String>::new());
         assert!(!has_catch_up(&node.whole_log()), "{}", node.log());
     }
+    // Each server has that page in its buffers, and writes it again after a commit.
+    leader.sql("drop table t").await.unwrap();
+    flush(cluster, &standbys).await;
 }
 
 /// `matriarch-chaos damage` plays the whole matrix.

@@ -6,6 +6,7 @@ use matriarch_chaos::cluster::sql::SqlSession;
 use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use rustix::process::Signal;
 
+use crate::ONE;
 use crate::backups::{directory, done, refused};
 
 const PAGE: &str = include_str!("../../../docs/src/operate/os-upgrade.md");
@@ -123,8 +124,7 @@ async fn an_unfit_leader_hands_over_and_reindex_ends_a_change_of_the_collation()
 
 #[tokio::test]
 async fn a_leader_with_new_libraries_takes_no_write_before_its_indexes_are_checked() {
-    let cluster =
-        Cluster::healthy(Spec::generated(1).own("it changes the catalog of collations")).await.unwrap();
+    let cluster = ONE.lend().await.unwrap();
     let node = &cluster.nodes[0];
     let pretend_upgrade = || {
         let file = node.data().with_extension("collations");

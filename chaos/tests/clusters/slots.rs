@@ -67,28 +67,96 @@ async fn says(cluster: &Cluster, node: &ClusterNode, sql: &str, wanted: &str) {
     cluster.wait_answer(node, sql, wanted, TIMEOUT).await.unwrap();
 }
 
+#[tokio::test]
+async fn slots_are_made_copied_and_dropped() {
+    let dcs = json!({
+        "slots": {"backup": {"type": "physical"}, "elsewhere": {"type": "physical", "cluster_type": "standby"}},
+        "postgresql": {"parameters": {
+            "wal_level": "logical", "wal_keep_size": "16MB", "min_wal_size": "32MB", "hot_standby_feedback": "on"
+        }},
+    });
+    let spec = Spec::like_patroni(3).dcs(&dcs).own("it needs slots and parameters from its start");
+    let cluster = &Cluster::healthy(spec).await.unwrap();
+    slots_that_are_of_no_use_are_made_anew(cluster).await;
+    let dead = permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader(cluster).await;
+    slots_without_an_owner_are_dropped_in_time(cluster, dead).await;
+    let (leader, _) = cluster.roles().await.unwrap();
+    if leader.program == HaProgram::Matriarch {
+        a_slot_that_cannot_be_created_is_told(cluster, leader).await;
+    }
+}
+
+/// A configured slot whose WAL was removed stays until an operator drops it (P267). A slot on a
+/// replica that holds back vacuum without a consumer is recreated (P268).
+async fn slots_that_are_of_no_use_are_made_anew(cluster: &Cluster) {
+    let (leader, replicas) = cluster.roles().await.unwrap();
+    let status = "select wal_status from pg_replication_slots where slot_name = 'backup'";
+    says(cluster, leader, status, "reserved").await;
+    let before = "select restart_lsn from pg_replication_slots where slot_name = 'backup'";
+    let before = leader.cell(before).await.unwrap();
+    leader.sql("create table filler (t text)").await.unwrap();
+    let short = json!({"postgresql": {"parameters": {"max_slot_wal_keep_size": "1MB"}}});
+    cluster.patch_config(&short).await.unwrap();
+    says(cluster, leader, "show max_slot_wal_keep_size", "1MB").await;
+    for _ in 0..3 {
+        leader
+            .sql("insert into filler select repeat('x', 100) from generate_series(1, 20000)")
+            .await
+            .unwrap();
+        leader.sql("select pg_switch_wal()").await.unwrap();
+        // The standbys' own slots have the same limit. A checkpoint could remove WAL that they have
+        // not received.
+        let end = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
+        let received =
+            format!("select count(*) from pg_replication_slots where active and restart_lsn >= '{end}'");
+        says(cluster, leader, &received, "2").await;
+        leader.checkpoint().await.unwrap();
+    }
+    // The node must not recreate the slot by itself, because this would hide the gap from its
+    // consumer.
+    let lost = "replication slot backup: Postgres has invalidated the slot";
+    cluster.wait_log(leader, lost, TIMEOUT).await.unwrap();
+    assert_eq!(leader.cell(status).await.unwrap(), "lost");
+    leader.sql("select pg_drop_replication_slot('backup')").await.unwrap();
+    let anew = format!(
+        "select restart_lsn > '{before}' and wal_status <> 'lost' from pg_replication_slots where slot_name = 'backup'"
+    );
+    says(cluster, leader, &anew, "t").await;
+    // After a switchover the old leader still has slots with the xmin of its former standbys.
+    let body = json!({"leader": leader.name, "candidate": replicas[0].name});
+    says(cluster, leader, "select count(*) from pg_replication_slots where active and xmin is not null", "2")
+        .await;
+    cluster.switch_over(leader, &body).await.unwrap();
+    cluster.wait_healthy(TIMEOUT).await.unwrap();
+    says(cluster, leader, "select count(*) from pg_replication_slots where xmin is not null", "0").await;
+    says(
+        cluster,
+        leader,
+        "select count(*) from pg_replication_slots where slot_name in ('n1', 'n2', 'n3')",
+        "2",
+    )
+    .await;
+}
+
 /// Permanent slots exist on every node, except those for a standby cluster (P262). After a failover
 /// a logical slot returns only unconfirmed changes (P263). Standbys always send feedback (P264).
 /// `status` has all slot positions (P025). A slot that its consumer has created survives too, until that drops it.
-#[tokio::test]
-async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() {
-    let dcs = json!({
-        "slots": {
-            "backup": {"type": "physical"},
-            "elsewhere": {"type": "physical", "cluster_type": "standby"},
-            "changes": {"type": "logical", "database": "postgres", "plugin": "test_decoding"},
-        },
-        "postgresql": {"parameters": {"wal_level": "logical", "hot_standby_feedback": "off"}},
-    });
-    let cluster =
-        Cluster::healthy(Spec::generated(3).dcs(&dcs).own("it needs slots and parameters from its start"))
-            .await
-            .unwrap();
+/// Returns the old leader, which stays dead.
+async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader(
+    cluster: &Cluster,
+) -> &ClusterNode {
+    let parameters = json!({"hot_standby_feedback": "off", "max_slot_wal_keep_size": null});
+    cluster.patch_config(&json!({"postgresql": {"parameters": parameters}})).await.unwrap();
+    for node in &cluster.nodes {
+        says(cluster, node, "show hot_standby_feedback", "off").await;
+    }
+    let changes = json!({"type": "logical", "database": "postgres", "plugin": "test_decoding"});
+    cluster.patch_config(&json!({"slots": {"changes": changes}})).await.unwrap();
     let (leader, replicas) = cluster.roles().await.unwrap();
     let named = "select slot_name from pg_replication_slots where slot_name in ('backup', 'changes', 'elsewhere') order by 1";
     for node in &cluster.nodes {
-        says(&cluster, node, named, "backup,changes").await;
-        says(&cluster, node, "show hot_standby_feedback", "on").await;
+        says(cluster, node, named, "backup,changes").await;
+        says(cluster, node, "show hot_standby_feedback", "on").await;
     }
     leader.sql("create table told (id int)").await.unwrap();
     // Patroni does not copy it.
@@ -97,7 +165,7 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
     if has_own {
         leader.sql("select pg_create_logical_replication_slot('own', 'test_decoding')").await.unwrap();
         for replica in &replicas {
-            says(&cluster, replica, own, "1").await;
+            says(cluster, replica, own, "1").await;
         }
         cluster.wait_healthy(TIMEOUT).await.unwrap();
     }
@@ -113,7 +181,7 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
         "select confirmed_flush_lsn >= '{confirmed}' from pg_replication_slots where slot_name = 'changes'"
     );
     for replica in &replicas {
-        says(&cluster, replica, &moved, "t").await;
+        says(cluster, replica, &moved, "t").await;
     }
     // Postgres logs the consumer on the leader. Only Patroni lets it log each advance of a copy too.
     for node in cluster.nodes.iter().filter(|node| node.program == HaProgram::Matriarch) {
@@ -133,7 +201,7 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
     leader.sql("insert into told values (2)").await.unwrap();
     let written = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
     for replica in &replicas {
-        says(&cluster, replica, &format!("select pg_last_wal_replay_lsn() >= '{written}'"), "t").await;
+        says(cluster, replica, &format!("select pg_last_wal_replay_lsn() >= '{written}'"), "t").await;
     }
     // The replicas have left the sync record for their restarts.
     cluster.wait_healthy(TIMEOUT).await.unwrap();
@@ -144,54 +212,24 @@ async fn permanent_slots_are_everywhere_and_a_logical_one_outlives_its_leader() 
         assert_eq!(next.sql(&take.replace("'changes'", "'own'")).await.unwrap().len(), 2);
         let other = replicas.iter().find(|node| node.name != next.name).unwrap();
         let confirmed = "select confirmed_flush_lsn from pg_replication_slots where slot_name = 'own'";
-        says(&cluster, other, confirmed, &next.cell(confirmed).await.unwrap()).await;
+        says(cluster, other, confirmed, &next.cell(confirmed).await.unwrap()).await;
         next.sql("select pg_drop_replication_slot('own')").await.unwrap();
-        says(&cluster, other, own, "0").await;
+        says(cluster, other, own, "0").await;
     }
-}
-
-/// Postgres refuses to create slots, because there are too many, or because the database does not
-/// exist. `why` names each slot with its cause.
-#[tokio::test]
-async fn a_slot_that_cannot_be_created_is_told() {
-    let mut slots = json!({"decoded": {"type": "logical", "database": "nowhere", "plugin": "pgoutput"}});
-    for number in 1..=5 {
-        slots[format!("p{number}")] = json!({"type": "physical"});
-    }
-    let dcs = json!({"slots": slots, "postgresql": {"parameters": {
-        "wal_level": "logical", "max_replication_slots": 4,
-    }}});
-    let cluster =
-        Cluster::healthy(Spec::generated(1).dcs(&dcs).own("it needs slots and parameters from its start"))
-            .await
-            .unwrap();
-    let told = async || anyhow::Ok(cluster.nodes[0].get("/why").await?.json()["retrying"].to_string());
-    let named = until(2 * TIMEOUT, "both slots with their causes", async || {
-        let told = told().await?;
-        let both = told.contains("create the replication slot p5")
-            && told.contains("all replication slots are in use")
-            && told.contains("create the replication slot decoded")
-            && told.contains("database \\\"nowhere\\\" does not exist");
-        Ok(both.then_some(()))
-    });
-    cluster.explain(named.await).unwrap();
+    leader
 }
 
 /// The slot of a lost member is kept for `member_slots_ttl` and then dropped on every node (P259),
 /// with 0 immediately (P260). None is dropped in pause, and that of a user stays (P266).
-#[tokio::test]
-async fn slots_without_an_owner_are_dropped_in_time() {
-    let dcs = json!({"member_slots_ttl": "30s"});
-    let cluster =
-        Cluster::healthy(Spec::like_patroni(3).dcs(&dcs).own("it leaves slots of users")).await.unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let (gone, stays) = (replicas[0], replicas[1]);
+async fn slots_without_an_owner_are_dropped_in_time(cluster: &Cluster, gone: &ClusterNode) {
+    cluster.patch_config(&json!({"slots": null})).await.unwrap();
+    let (leader, others) = cluster.roles().await.unwrap();
+    let stays = others.into_iter().find(|node| node.name != gone.name).unwrap();
     let make = |name: &str| format!("select pg_create_physical_replication_slot('{name}')");
     let of = |name: &str| format!("select count(*) from pg_replication_slots where slot_name = '{name}'");
     for node in [leader, stays] {
         node.sql(&make("theirs")).await.unwrap();
     }
-    gone.kill();
     let kept = until(TIMEOUT, "the member's record to be gone", async || {
         let members = cluster.store.keys(&cluster.key("members/")).await?;
         Ok((members.len() == 2).then_some(()))
@@ -200,8 +238,9 @@ async fn slots_without_an_owner_are_dropped_in_time() {
     for node in [leader, stays] {
         assert_eq!(node.cell(&of(&gone.name)).await.unwrap(), "1", "its slot went with it");
     }
+    cluster.patch_config(&json!({"member_slots_ttl": "10s"})).await.unwrap();
     for node in [leader, stays] {
-        says(&cluster, node, &of(&gone.name), "0").await;
+        says(cluster, node, &of(&gone.name), "0").await;
     }
     cluster.patch_config(&json!({"pause": true, "member_slots_ttl": 0})).await.unwrap();
     let old = format!("select slot_name from pg_replication_slots where slot_name = '{}'", leader.name);
@@ -216,77 +255,34 @@ async fn slots_without_an_owner_are_dropped_in_time() {
     assert_eq!(stays.cell(&old).await.unwrap(), leader.name);
     cluster.patch_config(&json!({"pause": null})).await.unwrap();
     // With `member_slots_ttl: 0` a replica has slots only for members that stream from it.
-    says(&cluster, stays, &of(&leader.name), "0").await;
-    says(&cluster, leader, &of(&stays.name), "1").await;
+    says(cluster, stays, &of(&leader.name), "0").await;
+    says(cluster, leader, &of(&stays.name), "1").await;
     stays.kill();
-    says(&cluster, leader, &of(&stays.name), "0").await;
+    says(cluster, leader, &of(&stays.name), "0").await;
     assert_eq!(leader.cell(&of("theirs")).await.unwrap(), "1");
 }
 
-/// A configured slot whose WAL was removed stays until an operator drops it (P267). A slot on a
-/// replica that holds back vacuum without a consumer is recreated (P268).
-#[tokio::test]
-async fn slots_that_are_of_no_use_are_made_anew() {
-    let dcs = json!({
-        "slots": {"backup": {"type": "physical"}},
-        "postgresql": {"parameters": {
-            "wal_keep_size": "16MB", "min_wal_size": "32MB", "hot_standby_feedback": "on"
-        }},
-    });
-    let cluster =
-        Cluster::healthy(Spec::generated(3).dcs(&dcs).own("it needs slots and parameters from its start"))
-            .await
-            .unwrap();
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    let status = "select wal_status from pg_replication_slots where slot_name = 'backup'";
-    says(&cluster, leader, status, "reserved").await;
-    let before = "select restart_lsn from pg_replication_slots where slot_name = 'backup'";
-    let before = leader.cell(before).await.unwrap();
-    leader.sql("create table filler (t text)").await.unwrap();
-    let short = json!({"postgresql": {"parameters": {"max_slot_wal_keep_size": "1MB"}}});
-    cluster.patch_config(&short).await.unwrap();
-    says(&cluster, leader, "show max_slot_wal_keep_size", "1MB").await;
-    for _ in 0..3 {
-        leader
-            .sql("insert into filler select repeat('x', 100) from generate_series(1, 20000)")
-            .await
-            .unwrap();
-        leader.sql("select pg_switch_wal()").await.unwrap();
-        // The standbys' own slots have the same limit. A checkpoint could remove WAL that they have
-        // not received.
-        let end = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
-        let received =
-            format!("select count(*) from pg_replication_slots where active and restart_lsn >= '{end}'");
-        says(&cluster, leader, &received, "2").await;
-        leader.checkpoint().await.unwrap();
+/// Postgres refuses to create slots, because there are too many, or because the database does not
+/// exist. `why` names each slot with its cause.
+async fn a_slot_that_cannot_be_created_is_told(cluster: &Cluster, leader: &ClusterNode) {
+    let drop_all = "select pg_drop_replication_slot(slot_name) from pg_replication_slots";
+    let dropped =
+        until(TIMEOUT, "no slots", async || Ok(leader.sql(drop_all).await?.is_empty().then_some(())));
+    cluster.explain(dropped.await).unwrap();
+    assert_eq!(leader.cell("show max_replication_slots").await.unwrap(), "10");
+    let mut slots = json!({"decoded": {"type": "logical", "database": "nowhere", "plugin": "pgoutput"}});
+    for number in 1..=11 {
+        slots[format!("p{number:02}")] = json!({"type": "physical"});
     }
-    // The node must not recreate the slot by itself, because this would hide the gap from its
-    // consumer.
-    let lost = "replication slot backup: Postgres has invalidated the slot";
-    cluster.wait_log(leader, lost, TIMEOUT).await.unwrap();
-    assert_eq!(leader.cell(status).await.unwrap(), "lost");
-    leader.sql("select pg_drop_replication_slot('backup')").await.unwrap();
-    let anew = format!(
-        "select restart_lsn > '{before}' and wal_status <> 'lost' from pg_replication_slots where slot_name = 'backup'"
-    );
-    says(&cluster, leader, &anew, "t").await;
-    // After a switchover the old leader still has slots with the xmin of its former standbys.
-    let body = json!({"leader": leader.name, "candidate": replicas[0].name});
-    says(
-        &cluster,
-        leader,
-        "select count(*) from pg_replication_slots where active and xmin is not null",
-        "2",
-    )
-    .await;
-    cluster.switch_over(leader, &body).await.unwrap();
-    cluster.wait_healthy(TIMEOUT).await.unwrap();
-    says(&cluster, leader, "select count(*) from pg_replication_slots where xmin is not null", "0").await;
-    says(
-        &cluster,
-        leader,
-        "select count(*) from pg_replication_slots where slot_name in ('n1', 'n2', 'n3')",
-        "2",
-    )
-    .await;
+    cluster.patch_config(&json!({"slots": slots})).await.unwrap();
+    let told = async || anyhow::Ok(leader.get("/why").await?.json()["retrying"].to_string());
+    let named = until(2 * TIMEOUT, "both slots with their causes", async || {
+        let told = told().await?;
+        let both = told.contains("create the replication slot p11")
+            && told.contains("all replication slots are in use")
+            && told.contains("create the replication slot decoded")
+            && told.contains("database \\\"nowhere\\\" does not exist");
+        Ok(both.then_some(()))
+    });
+    cluster.explain(named.await).unwrap();
 }

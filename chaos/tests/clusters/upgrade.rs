@@ -99,7 +99,7 @@ impl Writer {
                 let began = Moment::now();
                 session.rows("insert into counted default values", TIMEOUT).await.unwrap();
                 (rows, longest) = (rows + 1, longest.max(Moment::now().since(began)));
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
             }
             println!("{rows} rows, longest wait {longest:?}");
             rows
@@ -375,15 +375,16 @@ async fn reach(cluster: &Cluster, leader: &ClusterNode, phase: UpgradePhase) {
     };
     let deadline = matriarch_dcs::Moment::now() + Duration::from_secs(600);
     loop {
-        // The embedded store does not answer during an election.
-        let record = cluster.store.get(&cluster.key("matriarch/operation")).await;
-        assert!(matriarch_dcs::Moment::now() < deadline, "{phase:?} has not come: {record:?}");
-        let record = record.ok().flatten().map(|key| key.value).unwrap_or_default();
+        assert!(matriarch_dcs::Moment::now() < deadline, "{phase:?} has not come\n{}", cluster.report());
         let pid_file = std::fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
-        if let Ok(Operation { work: Work::Upgrade(work), result: None, .. }) = serde_json::from_str(&record)
+        let is_late_phase = phase > UpgradePhase::Primary;
+        // The embedded store does not answer during an election.
+        if (is_late_phase || pid_file.contains("\n50432\n"))
+            && let Ok(Some(record)) = cluster.store.get(&cluster.key("matriarch/operation")).await
+            && let Ok(Operation { work: Work::Upgrade(work), result: None, .. }) =
+                serde_json::from_str(&record.value)
             && work.phase == phase
-            && (phase > UpgradePhase::Primary
-                || pid_file.contains("\n50432\n") && signal_pg_upgrade(leader, "0"))
+            && (is_late_phase || signal_pg_upgrade(leader, "0"))
         {
             return;
         }
@@ -413,22 +414,30 @@ async fn fill_disks(nodes: &[&ClusterNode]) {
     nodes.iter().for_each(|node| std::fs::remove_file(node.dir.join("disk/filler")).unwrap());
 }
 
+/// Inserts a row into `counted`, and returns its id if the node confirms it. `session` stays open until an error.
+async fn insert(node: &ClusterNode, session: &mut Option<SqlSession>) -> anyhow::Result<Vec<String>> {
+    let open = match session.take() {
+        Some(open) => open,
+        None => SqlSession::open(node.postgres, Duration::from_secs(10)).await?,
+    };
+    let sql = "insert into counted default values returning id";
+    let is_standby =
+        open.rows("select pg_is_in_recovery()", Duration::from_secs(30)).await?.concat() == ["t"];
+    let ids = if is_standby { Vec::new() } else { open.rows(sql, Duration::from_secs(30)).await?.concat() };
+    *session = Some(open);
+    Ok(ids)
+}
+
 /// Kills `matriarchctl` in this phase, and makes one other thing fail, while a client writes.
-async fn fail_in(phase: UpgradePhase, victim: Victim) {
-    let volumes =
-        matches!(victim, Victim::LeaderDisk | Victim::StandbyDisks).then_some(disk::FileSystem::Ext4);
-    let cluster = &Cluster::healthy(
-        on_version(Spec { volumes, ..Spec::generated(3) }, 17).own("it gets another version of Postgres"),
-    )
-    .await
-    .unwrap();
+async fn fail_in(cluster: &Cluster, phase: UpgradePhase, victim: Victim) {
     let (leader, standbys) = cluster.roles().await.unwrap();
-    leader.sql(COUNTED).await.unwrap();
-    let mut confirmed = Vec::new();
+    let (mut confirmed, mut sessions) = (Vec::new(), [None, None, None]);
     let writes = async {
-        for node in cluster.nodes.iter().cycle() {
-            confirmed.extend(node.cell("insert into counted default values returning id").await);
-            tokio::time::sleep(Duration::from_millis(50)).await;
+        loop {
+            for (node, session) in cluster.nodes.iter().zip(&mut sessions) {
+                confirmed.extend(insert(node, session).await.unwrap_or_default());
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
         }
     };
     let upgrades = async {
@@ -475,30 +484,29 @@ async fn fail_in(phase: UpgradePhase, victim: Victim) {
 }
 
 /// `MATRIARCH_TEST_UPGRADE_KILLS=14` kills each program in each phase. That takes ten minutes.
+/// `MATRIARCH_TEST_UPGRADE_DISKS=6` fills the disks in each phase that changes a data directory.
 #[tokio::test]
-#[cfg_attr(any(skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
-async fn a_kill_in_any_phase_loses_no_row() {
+#[cfg_attr(any(skip = "volumes", skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
+async fn a_kill_or_a_full_disk_in_any_phase_loses_no_row() {
     use UpgradePhase::{Analyze, Check, Follow, Link, Primary, Start};
+    require("volumes", disk::works());
     let daemons = [Check, Primary, Link, Start, Analyze, Follow]
         .map(|phase| [(phase, Victim::LeaderDaemon), (phase, Victim::StandbyDaemon)]);
     let kills =
         [(Check, Victim::PgUpgrade), (Primary, Victim::PgUpgrade)].into_iter().chain(daemons.concat());
-    for (phase, victim) in kills.take(size_of_run("MATRIARCH_TEST_UPGRADE_KILLS", 1) as usize) {
-        fail_in(phase, victim).await;
-    }
-}
-
-/// `MATRIARCH_TEST_UPGRADE_DISKS=6` fills the disks in each phase that changes a data directory.
-#[tokio::test]
-#[cfg_attr(any(skip = "volumes", skip = "postgres-17", skip = "postgres-18"), ignore = "MATRIARCH_SKIP")]
-async fn a_full_disk_in_any_phase_loses_no_row() {
-    require("volumes", disk::works());
-    let faults = [UpgradePhase::Primary, UpgradePhase::Link, UpgradePhase::Start]
-        .map(|phase| [(phase, Victim::LeaderDisk), (phase, Victim::StandbyDisks)]);
-    for (phase, victim) in
-        faults.concat().into_iter().take(size_of_run("MATRIARCH_TEST_UPGRADE_DISKS", 1) as usize)
-    {
-        fail_in(phase, victim).await;
+    let disks =
+        [Primary, Link, Start].map(|phase| [(phase, Victim::LeaderDisk), (phase, Victim::StandbyDisks)]);
+    let mut faults = kills
+        .take(size_of_run("MATRIARCH_TEST_UPGRADE_KILLS", 1) as usize)
+        .chain(disks.concat().into_iter().take(size_of_run("MATRIARCH_TEST_UPGRADE_DISKS", 1) as usize))
+        .peekable();
+    while faults.peek().is_some() {
+        let spec = on_version(Spec { volumes: Some(disk::FileSystem::Ext4), ..Spec::generated(3) }, 17);
+        let cluster = &Cluster::healthy(spec.own("it gets another version of Postgres")).await.unwrap();
+        cluster.roles().await.unwrap().0.sql(COUNTED).await.unwrap();
+        while let Some((phase, victim)) = faults.next_if(|_| major(&cluster.nodes[0]) == "17") {
+            fail_in(cluster, phase, victim).await;
+        }
     }
 }
 
