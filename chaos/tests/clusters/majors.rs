@@ -27,43 +27,43 @@ const SYNCS_SLOTS: u32 = 17;
 #[tokio::test]
 #[cfg_attr(skip = "postgres-13", ignore = "MATRIARCH_SKIP")]
 async fn postgres_13() {
-    tour(13).await;
+    tour(13, 3).await;
 }
 
 #[tokio::test]
 #[cfg_attr(skip = "postgres-14", ignore = "MATRIARCH_SKIP")]
 async fn postgres_14() {
-    tour(14).await;
+    tour(14, 2).await;
 }
 
 #[tokio::test]
 #[cfg_attr(skip = "postgres-15", ignore = "MATRIARCH_SKIP")]
 async fn postgres_15() {
-    tour(15).await;
+    tour(15, 2).await;
 }
 
 #[tokio::test]
 #[cfg_attr(skip = "postgres-16", ignore = "MATRIARCH_SKIP")]
 async fn postgres_16() {
-    tour(16).await;
+    tour(16, 2).await;
 }
 
 #[tokio::test]
 #[cfg_attr(skip = "postgres-17", ignore = "MATRIARCH_SKIP")]
 async fn postgres_17() {
-    tour(17).await;
+    tour(17, 2).await;
 }
 
 #[tokio::test]
 #[cfg_attr(skip = "postgres-18", ignore = "MATRIARCH_SKIP")]
 async fn postgres_18() {
-    tour(18).await;
+    tour(18, 2).await;
 }
 
 #[tokio::test]
 #[cfg_attr(skip = "postgres-19", ignore = "MATRIARCH_SKIP")]
 async fn postgres_19() {
-    tour(19).await;
+    tour(19, 3).await;
 }
 
 #[tokio::test]
@@ -87,15 +87,17 @@ async fn a_reload_reads_the_version_of_new_programs() {
 }
 
 /// Tests bootstrap, recovery parameters, a failover with pg_rewind, a switchover, and slots that
-/// survive both.
-async fn tour(major: u32) {
+/// survive both. The oldest and the newest version have a third member, which must follow each new leader.
+async fn tour(major: u32, members: usize) {
     let advice = format!("Postgres {major} is missing: {ADVICE}");
     let postgres = require(&format!("postgres-{major}"), packages::find_major(major).ok_or(advice));
     let dcs = json!({
         "slots": {"changes": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}},
         "postgresql": {"parameters": {"wal_level": "logical"}},
+        // Otherwise the old leader of two members gets a new copy, and is not rewound.
+        "matriarch": {"catch_up": members > 2},
     });
-    let spec = Spec { postgres: Some(postgres), ..Spec::generated(3).with_real_initdb().dcs(&dcs) };
+    let spec = Spec { postgres: Some(postgres), ..Spec::generated(members).with_real_initdb().dcs(&dcs) };
     let cluster = Cluster::healthy(spec.own("it has another version of Postgres")).await.unwrap();
     slot_everywhere(&cluster, major).await;
     recovery_parameters_follow(&cluster, major).await;
@@ -114,8 +116,9 @@ async fn tour(major: u32) {
     slot_everywhere(&cluster, major).await;
     if major >= SYNCS_SLOTS {
         postgres_synchronises_its_own_slots(&cluster).await;
+    } else {
+        switch_over(&cluster).await;
     }
-    switch_over(&cluster).await;
     if major < RECORDS_DEFAULT_COLLATION {
         a_new_glibc_is_noticed(&cluster).await;
     }
@@ -202,16 +205,16 @@ async fn recovery_parameters_follow(cluster: &Cluster, major: u32) {
     assert_eq!(before == after, major >= RESTORE_BY_RELOAD, "{before:?} {after:?}");
 }
 
-/// After a switchover the other replica follows the new leader without a restart, and the old
+/// After a switchover another replica follows the new leader without a restart, and the old
 /// leader without pg_rewind.
 async fn switch_over(cluster: &Cluster) {
     let (leader, replicas) = cluster.roles().await.unwrap();
-    let (candidate, other) = (replicas[0], replicas[1]);
-    let (before, rewinds) = (other.postmaster(), rewind_lines(&leader.log()));
+    let (candidate, other) = (replicas[0], replicas.get(1));
+    let (before, rewinds) = (other.map(|node| node.postmaster()), rewind_lines(&leader.log()));
     let body = json!({"leader": leader.name, "candidate": candidate.name});
     cluster.switch_over(leader, &body).await.unwrap();
     assert_eq!(cluster.wait_healthy(TIMEOUT).await.unwrap().name, candidate.name);
-    assert_eq!(other.postmaster(), before, "{}", other.log());
+    assert_eq!(other.map(|node| node.postmaster()), before, "{}", cluster.report());
     assert_eq!(rewind_lines(&leader.log()), rewinds);
 }
 

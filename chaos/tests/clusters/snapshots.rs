@@ -4,29 +4,66 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use matriarch_chaos::cluster::disk::FileSystem;
-use matriarch_chaos::{Cluster, Spec, until};
+use matriarch_chaos::cluster::disk::{self, FileSystem};
+use matriarch_chaos::cluster::user::RunAs;
+use matriarch_chaos::{Cluster, ClusterNode, Spec, until};
 use serde_json::json;
 
 use crate::quarantine::{
-    diverge, entries, last, look_into, part, quarantine, reinitialize, two_people_lose_it, users,
+    diverge, entries, free, last, look_into, part, quarantine, reinitialize, two_people_lose_it, users,
 };
 use crate::requirements::require;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster on this file system that requires a snapshot before each pg_rewind.
-async fn cluster(system: FileSystem) -> Cluster {
-    require("volumes", system.works());
+/// Each member has another file system, and requires a snapshot before each pg_rewind.
+#[tokio::test]
+#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
+async fn a_rewind_begins_with_a_snapshot_on_each_file_system() {
+    for system in [FileSystem::Ext4, FileSystem::Xfs, FileSystem::Btrfs] {
+        require("volumes", system.works());
+    }
     let spec = Spec::like_patroni(3).local(&users()).local(&json!({"matriarch": {"rewind": "snapshot"}}));
-    Cluster::healthy(Spec { volumes: Some(system), ..spec }.own("it has volumes of another file system"))
-        .await
-        .unwrap()
+    let spec = Spec { volumes: Some(FileSystem::Ext4), ..spec };
+    let cluster = &Cluster::in_slot(spec.own("it has volumes of other file systems")).await.unwrap();
+    let [on_ext4, on_xfs, on_btrfs] = &cluster.nodes[..] else { panic!("three nodes") };
+    replace_volume(on_xfs, FileSystem::Xfs).await.unwrap();
+    replace_volume(on_btrfs, FileSystem::Btrfs).await.unwrap();
+    on_ext4.start().unwrap();
+    cluster.wait_leader(&[], TIMEOUT).await.unwrap();
+    on_xfs.start().unwrap();
+    on_btrfs.start().unwrap();
+    without_a_driver_nothing_is_written_over(cluster, on_ext4).await;
+    on_xfs_the_files_share_their_space(cluster, on_xfs).await;
+    on_btrfs_it_is_a_snapshot_of_the_subvolume(cluster, on_btrfs).await;
+}
+
+/// Gives a node that has never run a new volume.
+async fn replace_volume(node: &ClusterNode, system: FileSystem) -> anyhow::Result<()> {
+    let volume = node.dir.join("disk");
+    disk::tool("umount", &[&volume.to_string_lossy()]).await?;
+    std::fs::remove_file(disk::image(&volume))?;
+    disk::make(&volume, system, disk::SIZE, &RunAs::choose()?).await
+}
+
+/// Makes this member the leader of a healthy cluster that can diverge again.
+async fn let_lead(cluster: &Cluster, node: &ClusterNode) -> anyhow::Result<()> {
+    let leader = cluster.wait_healthy(TIMEOUT).await?;
+    leader.sql("drop table if exists diverged").await?;
+    if leader.name != node.name {
+        cluster.switch_over(leader, &json!({"leader": leader.name, "candidate": node.name})).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
+    }
+    for member in &cluster.nodes {
+        cluster.wait_answer(member, "select to_regclass('diverged') is null", "t", TIMEOUT).await?;
+    }
+    Ok(())
 }
 
 /// The snapshot can be started and queried for the lost rows. Two people must approve its deletion,
 /// and that of the saved WAL.
-async fn rewound(cluster: &Cluster, driver: &str) -> anyhow::Result<()> {
+async fn rewound(cluster: &Cluster, leader: &ClusterNode, driver: &str) -> anyhow::Result<()> {
+    let_lead(cluster, leader).await?;
     let (node, entry) = diverge(cluster, "snapshot").await?;
     let shown = node.get(&format!("/quarantine/{entry}")).await?.json();
     anyhow::ensure!(shown["ticket"]["snapshot"]["driver"] == driver, "{shown}");
@@ -45,33 +82,35 @@ async fn rewound(cluster: &Cluster, driver: &str) -> anyhow::Result<()> {
     cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
-#[tokio::test]
-#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
-async fn on_xfs_the_files_share_their_space() {
-    let cluster = cluster(FileSystem::Xfs).await;
-    cluster.explain(rewound(&cluster, "reflink").await).unwrap();
+async fn on_xfs_the_files_share_their_space(cluster: &Cluster, node: &ClusterNode) {
+    cluster.explain(rewound(cluster, node, "reflink").await).unwrap();
 }
 
-#[tokio::test]
-#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
-async fn on_btrfs_it_is_a_snapshot_of_the_subvolume() {
-    let cluster = cluster(FileSystem::Btrfs).await;
-    cluster.explain(rewound(&cluster, "subvolume").await).unwrap();
+async fn on_btrfs_it_is_a_snapshot_of_the_subvolume(cluster: &Cluster, node: &ClusterNode) {
+    cluster.explain(rewound(cluster, node, "subvolume").await).unwrap();
+    // With a restart point on the new timeline, its WAL has a known end, so one person may delete it.
+    let (leader, _) = cluster.roles().await.unwrap();
+    leader.checkpoint().await.unwrap();
+    let end = leader.cell("select pg_current_wal_flush_lsn()").await.unwrap();
+    cluster
+        .wait_answer(node, &format!("select pg_last_wal_replay_lsn() >= '{end}'"), "t", TIMEOUT)
+        .await
+        .unwrap();
+    node.checkpoint().await.unwrap();
     // A subvolume is not a mount point, so a copy can replace it in one step.
-    let (leader, replicas) = cluster.roles().await.unwrap();
-    reinitialize(&cluster, replicas[0], leader).await;
-    let freed = async { two_people_lose_it(&cluster, replicas[0], &last(replicas[0]).await?).await };
-    cluster.explain(freed.await).unwrap();
+    reinitialize(cluster, node, leader).await;
+    let entry = last(node).await.unwrap();
+    let freed = cluster.explain(free(cluster, node, &entry).await).unwrap();
+    assert!(freed.code == Some(0) && freed.out.contains("bytes are free"), "{freed:?}");
+    assert!(!quarantine(node).join(entry).exists());
 }
 
 /// Without a snapshot driver the old leader is not changed and logs what to do. With the operator's
 /// own `snapshot_command` it rejoins, and this command also deletes the snapshot.
-#[tokio::test]
-#[cfg_attr(skip = "volumes", ignore = "MATRIARCH_SKIP")]
-async fn without_a_driver_nothing_is_written_over() {
-    let cluster = cluster(FileSystem::Ext4).await;
+async fn without_a_driver_nothing_is_written_over(cluster: &Cluster, node: &ClusterNode) {
     let whole = async {
-        let (leader, next) = part(&cluster).await?;
+        let_lead(cluster, node).await?;
+        let (leader, next) = part(cluster).await?;
         let says = until(TIMEOUT, "what is missing, in the log", async || {
             Ok(leader.log().contains("no snapshot driver works here").then_some(()))
         });
@@ -93,7 +132,7 @@ async fn without_a_driver_nothing_is_written_over() {
         };
         anyhow::ensure!(copies()? == 1, "{} copies by the command", copies()?);
         for entry in entries(leader, "fork").await? {
-            two_people_lose_it(&cluster, leader, &entry).await?;
+            two_people_lose_it(cluster, leader, &entry).await?;
         }
         anyhow::ensure!(copies()? == 0, "the command's copy is still there");
         cluster.wait_healthy(TIMEOUT).await.map(drop)
