@@ -114,12 +114,7 @@ pub async fn backed_up(spec: Spec, mut settings: Value) -> (Cluster, PathBuf) {
     (cluster, repository)
 }
 
-/// A cluster of two nodes that archives into a directory from its first start.
-pub async fn with_backups() -> (Cluster, PathBuf) {
-    with_backups_on(Spec::generated(2)).await
-}
-
-/// The same with these nodes.
+/// A cluster that archives into a directory from its first start.
 pub async fn with_backups_on(spec: Spec) -> (Cluster, PathBuf) {
     let cluster = Cluster::in_slot(spec.own("a cluster keeps the marks and the schedule of its backups"))
         .await

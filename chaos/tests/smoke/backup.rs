@@ -1,15 +1,15 @@
 //! A backup with pgBackRest, and a restore to a point in time.
 
-use matriarch_chaos::until;
+use matriarch_chaos::{Spec, until};
 use serde_json::json;
 
-use crate::common::backups::{TIMEOUT, ctl, has_backup, moment, restored, with_backups};
+use crate::common::backups::{TIMEOUT, ctl, has_backup, moment, restored, with_backups_on};
 
 /// The first backup is made without a request, and a copy from it has the rows of the archive too. Wrong settings are
 /// refused or named.
 #[tokio::test]
 async fn a_backup_is_restored_and_wrong_settings_are_named() {
-    let (cluster, _) = with_backups().await;
+    let (cluster, _) = with_backups_on(Spec::generated(2)).await;
     let leader = cluster.leader().await.unwrap();
     let wrong = json!({"backup": {"repository": "somewhere", "schedule": "at night"}});
     let answer = leader.send("PATCH", "/config", &wrong).await.unwrap();
