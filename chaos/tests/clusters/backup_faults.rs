@@ -119,8 +119,8 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time(cluster: &
     assert_eq!(left, "", "copies are left");
 }
 
-/// In strict mode, a server that has crashed lets no clients in until a standby has its WAL. Then it is restarted, which
-/// would end a backup.
+/// In strict mode, a server that has crashed lets no clients in until a standby has its WAL. Then it is restarted,
+/// which would end a backup.
 #[tokio::test]
 async fn no_backup_begins_on_a_server_that_is_closed_to_clients() {
     let (cluster, _) = backed_up(Spec::generated(1), json!({})).await;
