@@ -167,8 +167,17 @@ fn history_file(text: &str) -> Vec<(u32, u64)> {
 #[allow(deprecated, reason = "a digest to compare files of one run with, the same on every host")]
 fn digest(file: &Path) -> Option<String> {
     let mut hasher = std::hash::SipHasher::new();
-    hasher.write(&std::fs::read(file).ok()?);
+    written_pages(&std::fs::read(file).ok()?).for_each(|page| hasher.write(page));
     Some(format!("{:016x}", hasher.finish()))
+}
+
+/// The pages of a segment up to a switch of segments. A standby goes on without the padding after that, so its file can
+/// end with what it held before it was recycled.
+fn written_pages(segment: &[u8]) -> impl Iterator<Item = &[u8]> {
+    const PAGE: usize = 8192;
+    let address = |page: &[u8]| page.get(8..)?.first_chunk().copied().map(u64::from_ne_bytes);
+    let expected = (address(segment).unwrap_or_default()..).step_by(PAGE);
+    segment.chunks(PAGE).zip(expected).take_while(move |(page, at)| address(page) == Some(*at)).map(|it| it.0)
 }
 
 /// Reads every ticket in every quarantine. Directories that an operator moved aside by hand count too. Of the `known`
@@ -212,6 +221,15 @@ fn ticket(node: u8, entry: &Path) -> Option<ObservedTicket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_segment_ends_before_its_padding_and_before_recycled_pages() {
+        let page = |address: u64| [&[1; 8][..], &address.to_ne_bytes(), &[2; 8176]].concat();
+        for (third, count) in [(SEGMENT + 16384, 3), (16384, 2), (0, 2)] {
+            let segment = [page(SEGMENT), page(SEGMENT + 8192), page(third)].concat();
+            assert_eq!(written_pages(&segment).count(), count);
+        }
+    }
 
     #[test]
     fn reads_history_files_and_knows_whole_segments() {
