@@ -142,4 +142,4 @@ harness:
 
 fault schedules:
   paths: [chaos/src/check/, chaos/src/fault/, chaos/src/run/, chaos/src/scenarios/]
-  checks: ["harness::", "all_schedules::"]
+  checks: ["harness::", "schedules::"]

@@ -19,6 +19,8 @@ const TEST_PROCESSES: u8 = 2;
 pub const SLOTS: usize = 6;
 /// So many of them run even if the cores are busy.
 const SURE_SLOTS: usize = 3;
+/// The time in which all tests of a process have begun.
+const GATHERING: Duration = Duration::from_millis(500);
 static FREE_SLOTS: Semaphore = Semaphore::const_new(SLOTS);
 /// Held by the test that is next in line for a slot.
 static NEXT_IN_LINE: Mutex<()> = Mutex::const_new(());
@@ -45,18 +47,46 @@ pub struct TestSlot {
     permit: Arc<SemaphorePermit<'static>>,
 }
 
+/// Who gets a slot first. A standing cluster keeps its slot for all tests of its kind, so it must not begin last.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Precedence {
+    CrowdedKind,
+    OtherKind,
+    OwnCluster,
+}
+
+impl Precedence {
+    /// All tests begin within a moment. Those that wait for this time before they queue come after the others.
+    fn delay(self) -> Duration {
+        match self {
+            Self::CrowdedKind => Duration::ZERO,
+            Self::OtherKind => Duration::from_millis(500),
+            Self::OwnCluster => Duration::from_secs(1),
+        }
+    }
+}
+
 impl TestSlot {
     /// Waits for a slot. This can take as long as other tests run.
     ///
     /// # Errors
     /// If the lock directory cannot be made.
     pub async fn wait() -> anyhow::Result<Self> {
+        Self::wait_as(|| Precedence::OwnCluster).await
+    }
+
+    /// The same. `precedence` is asked when the other tests have begun too.
+    pub(crate) async fn wait_as(precedence: impl FnOnce() -> Precedence) -> anyhow::Result<Self> {
         ADVICE.call_once(add_command_to_panics);
         setup::tools().await?;
         PLACE.get_or_try_init(wait_place).await?;
         let permit = match HELD.with_borrow(Weak::upgrade) {
             Some(held) => held,
-            None => Arc::new(wait_permit().await?),
+            None => {
+                tokio::time::sleep(GATHERING).await;
+                tokio::time::sleep(precedence().delay()).await;
+                Arc::new(wait_permit().await?)
+            }
         };
         Ok(Self { permit }.adopt())
     }

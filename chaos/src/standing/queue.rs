@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::cluster::test_slot::TestSlot;
+use crate::cluster::test_slot::{Precedence, TestSlot};
 
 /// A kind has one cluster at a time, and one more if this many tests wait for it.
 const CROWD: usize = 20;
@@ -50,7 +50,7 @@ impl<C> Queue<C> {
         };
         let (slot, cluster) = match passed_on {
             Some((slot, cluster)) => (slot.adopt(), cluster),
-            None => (TestSlot::wait().await?, None),
+            None => (TestSlot::wait_as(|| self.precedence()).await?, None),
         };
         Ok((Turn { queue: self, slot, cluster: None, _permit: permit }, cluster))
     }
@@ -62,6 +62,10 @@ impl<C> Queue<C> {
             state.has_second_cluster = true;
             self.turns.add_permits(1);
         }
+    }
+
+    fn precedence(&self) -> Precedence {
+        if self.state().has_second_cluster { Precedence::CrowdedKind } else { Precedence::OtherKind }
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState<C>> {

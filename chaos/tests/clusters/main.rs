@@ -16,8 +16,6 @@ use matriarch_chaos::{Spec, StandingCluster};
 use crate::common::{backups, divergence, requirements, succession};
 
 // Tests start in the order of their names, and the longest must not start last.
-#[path = "schedules.rs"]
-mod all_schedules;
 #[path = "symptoms.rs"]
 mod all_symptoms;
 mod applications;
@@ -92,6 +90,7 @@ mod rest;
 mod rest_without_login;
 mod restart_reinit;
 mod role_settings;
+mod schedules;
 mod services;
 mod sessions;
 mod shards;
