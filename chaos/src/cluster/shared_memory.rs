@@ -105,11 +105,13 @@ pub fn saved_deadline(data_dir: &Path) -> PathBuf {
     Path::new(MEMORY).join(format!("matriarch.deadline{}", data_dir.to_string_lossy().replace('/', "%")))
 }
 
-/// Removes the deadlines that killed daemons of a cluster have left.
+/// Removes the deadlines and the pages of read leases that killed daemons of a cluster have left.
 pub fn remove_saved_deadlines(dir: &Path) {
-    let prefix = format!("{}%", saved_deadline(dir).display());
+    let deadlines = format!("{}%", saved_deadline(dir).display());
+    let prefixes = [deadlines.replace("matriarch.deadline", "matriarch.reads"), deadlines];
     let files = fs::read_dir(MEMORY).into_iter().flatten().flatten().map(|entry| entry.path());
-    for file in files.filter(|file| file.to_string_lossy().starts_with(&prefix)) {
+    for file in files.filter(|file| prefixes.iter().any(|prefix| file.to_string_lossy().starts_with(prefix)))
+    {
         let _best_effort = fs::remove_file(file);
     }
 }
