@@ -97,8 +97,9 @@ pub fn on_daemons() -> Vec<Scenario> {
             &[11, 12, 14],
         )
         .at_once(8_000, FaultTarget::Leader, Fault::Freeze(NodeProcess::Backend))
-        .then(100, 1_000, FaultTarget::Leader, Fault::Partition(Partition::ReplicationOnly))
-        .then(300, 8_000, FaultTarget::Leader, Fault::HostDies),
+        .then(100, 4_000, FaultTarget::Leader, Fault::Partition(Partition::ReplicationOnly))
+        // The host must live until the cut was verified from it.
+        .then(3_000, 8_000, FaultTarget::Same, Fault::HostDies),
         of(
             "configuration-spoiled",
             "The leader's file is edited into nonsense, and its daemon told to read it.",

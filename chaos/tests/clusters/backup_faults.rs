@@ -123,11 +123,10 @@ async fn work_that_is_killed_loses_nothing_and_succeeds_the_next_time(cluster: &
 /// which would end a backup.
 #[tokio::test]
 async fn no_backup_begins_on_a_server_that_is_closed_to_clients() {
-    let (cluster, _) = backed_up(Spec::generated(1), json!({})).await;
-    let leader = &cluster.nodes[0];
-    cluster.patch_config(&json!({"synchronous_mode": true, "synchronous_mode_strict": true})).await.unwrap();
-    let waits = "select current_setting('synchronous_standby_names') <> ''";
-    cluster.wait_answer(leader, waits, "t", TIMEOUT).await.unwrap();
+    let spec = Spec::generated(2).dcs(&json!({"synchronous_mode_strict": true}));
+    let (cluster, _) = backed_up(spec, json!({})).await;
+    let leader = cluster.wait_healthy(TIMEOUT).await.unwrap();
+    cluster.others(leader)[0].kill();
     process::signal(leader.postmaster().unwrap(), Signal::KILL);
     let is_closed = "select current_setting('hba_file') like '%.closed-hba' and not pg_is_in_recovery()";
     cluster.wait_answer(leader, is_closed, "t", TIMEOUT).await.unwrap();

@@ -114,7 +114,7 @@ fn point(link: &Path, to: &Path) {
 
 /// The first server is that of a Debian package: its configuration names a data directory.
 #[tokio::test]
-async fn a_server_that_was_taken_over_is_copied_and_replaced_safely() {
+async fn a_server_that_was_taken_over_is_copied_safely() {
     let cluster =
         Cluster::in_slot(Spec::like_patroni(2).own("it begins beside a running server")).await.unwrap();
     let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
@@ -128,8 +128,6 @@ async fn a_server_that_was_taken_over_is_copied_and_replaced_safely() {
     leads(&cluster, first).await;
     assert_eq!(first.postmaster(), postmaster, "{}", cluster.report());
     a_copy_leaves_the_server_at_the_copied_path_alone(&cluster, first, second, &place).await;
-    point(&place, &first.data());
-    wal_without_hint_bits_is_not_rewound(&cluster, first, second).await;
 }
 
 /// On the second host another server runs at the path that the first one names. The copy must use its own directory.
@@ -159,7 +157,15 @@ async fn a_copy_leaves_the_server_at_the_copied_path_alone(
 }
 
 /// The server ran without `wal_log_hints` when it failed. A later start by hand turns that on in `pg_control`.
-async fn wal_without_hint_bits_is_not_rewound(cluster: &Cluster, old: &ClusterNode, new: &ClusterNode) {
+#[tokio::test]
+async fn wal_without_hint_bits_is_not_rewound() {
+    let cluster =
+        &Cluster::in_slot(Spec::like_patroni(2).own("it begins beside a running server")).await.unwrap();
+    let [old, new] = &cluster.nodes[..] else { panic!("two nodes") };
+    serve(cluster, &old.data(), old.postgres, "").await;
+    old.start().unwrap();
+    leads(cluster, old).await;
+    new.start().unwrap();
     let has_checksums = old.cell("show data_checksums").await.unwrap() == "on";
     cluster.wait_healthy(TIMEOUT).await.unwrap();
     old.kill();
