@@ -145,9 +145,9 @@ async fn an_impossible_value_is_refused(node: &ClusterNode) {
 /// Without a store the node waits and logs for what. SIGTERM ends it cleanly.
 async fn a_store_that_does_not_answer_is_waited_for(cluster: &Cluster, node: &ClusterNode) {
     let (before, right) = (node.log(), std::fs::read(node.file()).unwrap());
-    let nobody = format!("{}:{RAFT}", cluster.net().address(99));
+    let vacant = format!("{}:{RAFT}", cluster.net().address(99));
     // With this setting the node is only a client of the embedded store, not a member.
-    node.edit(&json!({"raft": {"self_addr": null, "partner_addrs": [nobody]}})).unwrap();
+    node.edit(&json!({"raft": {"self_addr": null, "partner_addrs": [vacant]}})).unwrap();
     node.start().unwrap();
     let waits = until(TIMEOUT, "a word about the store", async || {
         Ok(said_since(node, &before).contains("waiting on the embedded store: ").then_some(()))

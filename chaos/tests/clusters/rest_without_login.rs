@@ -20,7 +20,7 @@ async fn rest_without_a_login_is_closed_unless_the_file_opens_it() {
     the_log_says_whether_rest_is_open(&cluster).await;
 }
 
-/// The log says when REST is open, also after a reload of the file.
+/// The log says that REST is open, and that a reload of the file has closed it.
 async fn the_log_says_whether_rest_is_open(cluster: &Cluster) {
     let node = cluster.roles().await.unwrap().1[0];
     node.stop(TIMEOUT).await.unwrap();
